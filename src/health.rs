@@ -4,8 +4,12 @@
 //! Load makes a resource slow, but it keeps working: a thread uses CPU time, and a disk completes
 //! other writes. Only a resource that does neither its task nor anything else is stalled after the
 //! timeout.
+//!
+//! A resource that works again stays stalled for a *hold-down*, so that a failing disk does not
+//! interrupt producers again and again. That applies only while the cluster can spare the node.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use millrace_io::Mono;
 use tracing::{error, info};
@@ -66,6 +70,13 @@ pub struct Status {
     pub is_stalled: bool,
 }
 
+impl Status {
+    /// Whether the resource is stalled and has not begun to work again.
+    pub(crate) const fn is_failing(self) -> bool {
+        self.is_stalled && self.is_unresponsive
+    }
+}
+
 /// Derives the [`Status`] of one resource from observations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tracker {
@@ -114,6 +125,15 @@ impl Tracker {
 
         self.check_invariants();
         self.status.is_stalled != was_stalled
+    }
+
+    /// Ends the stall of a resource that works again. Returns whether there was one.
+    pub(crate) const fn end_hold_down(&mut self) -> bool {
+        let is_held_down = self.status.is_stalled && !self.status.is_unresponsive;
+        if is_held_down {
+            self.status.is_stalled = false;
+        }
+        is_held_down
     }
 
     fn check_invariants(&self) {
@@ -178,9 +198,16 @@ impl Resource {
         Self { name, last: Sample::default(), tracker: Tracker::default() }
     }
 
-    fn observe(&mut self, timeout: StallTimeout, now: Mono, sample: Sample) -> Status {
+    fn observe(
+        &mut self,
+        timeout: StallTimeout,
+        now: Mono,
+        sample: Sample,
+        allows_hold_down: bool,
+    ) -> Status {
         let progress = sample.progress_since(std::mem::replace(&mut self.last, sample));
-        let has_changed = self.tracker.observe(timeout, now, progress);
+        let has_changed = self.tracker.observe(timeout, now, progress)
+            || !allows_hold_down && self.tracker.end_hold_down();
 
         let status = self.tracker.status();
         if has_changed && status.is_stalled {
@@ -199,6 +226,7 @@ impl Resource {
 #[derive(Debug)]
 pub struct StallDetector {
     timeout: StallTimeout,
+    allows_hold_down: Arc<AtomicBool>,
     dirs: Vec<Resource>,
     shards: Vec<Resource>,
 }
@@ -208,15 +236,21 @@ impl StallDetector {
     pub fn new(setup: &Setup, timeout: StallTimeout) -> Self {
         let dirs = setup.dirs().map(|dir| Resource::new(format!("the disk of {}", dir.name)));
         let shards = (0..setup.shards).map(|shard| Resource::new(format!("shard {shard}")));
-        Self { timeout, dirs: dirs.collect(), shards: shards.collect() }
+        let allows_hold_down = Arc::clone(&setup.shared.allows_hold_down);
+        Self { timeout, allows_hold_down, dirs: dirs.collect(), shards: shards.collect() }
     }
 
     /// Takes one sample of each resource. Call it every [`StallTimeout::sample_ms`].
     pub fn observe(&mut self, now: Mono, dirs: &[Sample], shards: &[Sample]) -> Arc<Stalls> {
+        let allows_hold_down = self.allows_hold_down.load(Ordering::Relaxed);
         let observe_all = |resources: &mut [Resource], samples: &[Sample]| {
             assert_eq!(resources.len(), samples.len(), "each resource has one sample");
             let pairs = resources.iter_mut().zip(samples);
-            pairs.map(|(resource, sample)| resource.observe(self.timeout, now, *sample)).collect()
+            pairs
+                .map(|(resource, sample)| {
+                    resource.observe(self.timeout, now, *sample, allows_hold_down)
+                })
+                .collect()
         };
         Arc::new(Stalls {
             dirs: observe_all(&mut self.dirs, dirs),
@@ -276,6 +310,20 @@ mod tests {
             assert_eq!(seconds_to_change(&mut tracker, Progress::None, 60), Some(7));
             assert_eq!(seconds_to_change(&mut tracker, Progress::Completed, 60), Some(recovery));
         }
+    }
+
+    #[test]
+    fn resource_without_a_hold_down_recovers_with_its_first_completion() {
+        let mut disk = Resource::new("a disk".to_owned());
+        let mut is_stalled = |second: u64, completions| {
+            let sample = Sample { completions, activity: 0 };
+            disk.observe(TIMEOUT, Mono(0).plus_ms(second * 1_000), sample, false).is_stalled
+        };
+
+        for second in 0..10 {
+            assert_eq!(is_stalled(second, 0), second >= 7);
+        }
+        assert!(!is_stalled(10, 1));
     }
 
     #[test]

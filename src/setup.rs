@@ -243,6 +243,8 @@ pub struct SharedState {
     pub replication_use: Arc<ReplicationUse>,
     /// The budget of file descriptors.
     pub descriptors: Arc<crate::descriptors::Descriptors>,
+    /// Whether the cluster can spare this node after a stall. Shard 0 sets it for the watchdog.
+    pub allows_hold_down: Arc<std::sync::atomic::AtomicBool>,
     /// The work that each shard has done.
     pub shard_loads: Arc<crate::shard_loads::ShardLoads>,
     /// The connections that exceed a connection limit.

@@ -4,6 +4,9 @@
 //! Shard 0 resigns as the quorum's leader and reports the sickness in every heartbeat, so that the
 //! controller moves the partitions. If shard 0 itself is stalled, the heartbeats stop instead.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use millrace_io::{Mono, ShardId};
 use millrace_quorum::RoleName;
 use millrace_replication::BrokerId;
@@ -41,6 +44,10 @@ pub(super) struct Health {
     sent: HealthReport,
     /// Whether the controller has responded to a heartbeat that reported the sickness.
     is_relieved: bool,
+    /// Whether all stalled resources work again, and a partition cannot wait for their hold-down.
+    is_needed: bool,
+    /// Whether the last heartbeat response reported this broker as fenced.
+    pub(super) is_fenced: bool,
     /// The number of stalls when this node last resigned. It resigns once for each, so that a quorum of
     /// sick voters keeps a leader.
     resigned_stalls: usize,
@@ -58,6 +65,8 @@ impl Health {
             report: HealthReport::default(),
             sent: HealthReport::default(),
             is_relieved: false,
+            is_needed: false,
+            is_fenced: false,
             resigned_stalls: 0,
             applied: vec![AppliedImages::default(); cx.setup.shards.into()],
         }
@@ -78,6 +87,26 @@ impl Health {
 pub(super) fn is_last_replica(cx: &Context) -> bool {
     let mut partitions = cx.image.topics().flat_map(|topic| topic.partitions());
     partitions.any(|partition| depends_on(partition, BrokerId(cx.setup.node_id), |_| true))
+}
+
+/// Returns a partition that cannot take all writes while this broker is sick. One that still has the
+/// broker in its ISR counts only if `is_kept`: the controller has left the sick broker unfenced.
+fn waiting_partition(cx: &mut Context, is_kept: bool) -> Option<String> {
+    let own_id = BrokerId(cx.setup.node_id);
+    let image = Arc::clone(&cx.image);
+    for topic in image.topics() {
+        let min_isr = cx.topics.by_id(&cx.setup, &image, topic.id).map_or(1, |info| info.min_isr);
+        for (index, partition) in topic.partitions().enumerate() {
+            let replicas = &partition.replicas;
+            let is_waiting = partition.leader == BrokerId::NONE
+                || partition.isr.len() < min_isr.min(replicas.len())
+                || is_kept && replicas.len() > 1 && partition.isr.contains(&own_id);
+            if is_waiting && replicas.contains(&own_id) {
+                return Some(format!("{}-{index}", topic.name));
+            }
+        }
+    }
+    None
 }
 
 impl MetadataMut<'_> {
@@ -134,7 +163,10 @@ impl MetadataMut<'_> {
         health.is_relieved = health.sent.is_sick;
         self.observe_reachability(timeout, is_unreachable);
 
-        if is_unreachable || self.state.health.is_sick() {
+        // The report may have changed while the heartbeat was in flight.
+        if self.state.health.report != self.state.health.sent {
+            self.heartbeat_within(0);
+        } else if is_unreachable || self.state.health.is_sick() {
             self.heartbeat_within(timeout.sample_ms());
         }
     }
@@ -163,8 +195,9 @@ impl MetadataMut<'_> {
         let is_failing = is_unreachable && !is_only_slow && self.cx.is_serving();
         let progress = if is_failing { Progress::None } else { Progress::Completed };
 
-        let tracker = &mut self.state.health.reachability;
-        let has_changed = tracker.observe(timeout, now, progress);
+        let Health { reachability: tracker, is_needed, .. } = &mut self.state.health;
+        let has_changed =
+            tracker.observe(timeout, now, progress) || *is_needed && tracker.end_hold_down();
         if has_changed {
             let is_confirmed = tracker.status().is_stalled;
             self.cx.counters.broker_unreachable.set(is_confirmed.into());
@@ -188,9 +221,34 @@ impl MetadataMut<'_> {
         stalls.stalled_dirs() + stalls.stalled_shards() + usize::from(is_unreachable)
     }
 
+    /// Ends the hold-down of resources that work again, once a partition waits for this node.
+    fn check_hold_down(&mut self) {
+        let health = &self.state.health;
+        let stalls = &self.cx.health.stalls;
+        let is_failing = health.reachability.status().is_failing()
+            || stalls.dirs.iter().chain(&stalls.shards).any(|status| status.is_failing());
+        // The image of a node whose metadata log was stalled may not show the handover yet.
+        let is_kept = self.state.member.is_none() || health.is_relieved && !health.is_fenced;
+
+        if is_failing || self.stall_count() == 0 {
+            self.state.health.is_needed = false;
+        } else if !health.is_needed
+            && let Some(partition) = waiting_partition(self.cx, is_kept)
+        {
+            info!(target: target::CLUSTER, partition, "this node works again, and returns at once because a partition needs it");
+            self.state.health.is_needed = true;
+        }
+        self.cx
+            .setup
+            .shared
+            .allows_hold_down
+            .store(!self.state.health.is_needed, Ordering::Relaxed);
+    }
+
     /// Derives the node's condition from its stalls, and sends a change to all shards.
     fn update_condition(&mut self) {
-        let is_sick = self.stall_count() > 0;
+        self.check_hold_down();
+        let is_sick = self.stall_count() > 0 && !self.state.health.is_needed;
         let was_sick = std::mem::replace(&mut self.state.health.report.is_sick, is_sick);
         if is_sick && !was_sick {
             warn!(
@@ -216,8 +274,7 @@ impl MetadataMut<'_> {
     /// Whether the shards cannot learn what the controller on another node decides.
     fn is_image_stuck(&self) -> bool {
         let disk = self.cx.health.stalls.dirs.get(self.cx.metadata_dir);
-        let is_log_stalled = self.state.has_quorum()
-            && disk.is_some_and(|disk| disk.is_stalled && disk.is_unresponsive);
+        let is_log_stalled = self.state.has_quorum() && disk.is_some_and(|disk| disk.is_failing());
         let is_queue_full = self
             .state
             .health
@@ -229,7 +286,7 @@ impl MetadataMut<'_> {
 
     /// Resigns as the quorum's leader if the other voters can elect one without this node.
     fn resign_if_stalled(&mut self) {
-        let stalls = self.stall_count();
+        let stalls = if self.state.health.is_sick() { self.stall_count() } else { 0 };
         // The node resigns once for each new stall, so that a quorum of sick voters keeps a leader.
         if stalls <= self.state.health.resigned_stalls {
             self.state.health.resigned_stalls = stalls;
@@ -261,8 +318,11 @@ impl MetadataMut<'_> {
         }
         self.skip_unresponsive_shards();
 
-        // The checks begin with the first image in which this node has peers.
-        if self.state.health.deadline.is_none() {
+        // The checks begin with the first image in which this node has peers. A later image may
+        // show that a partition needs this node.
+        if self.state.health.deadline.is_none()
+            || shard == ShardId(0) && self.state.health.is_sick()
+        {
             self.check_health_soon();
         }
     }

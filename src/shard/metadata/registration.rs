@@ -340,6 +340,7 @@ impl MetadataMut<'_> {
     fn on_heartbeat(&mut self, is_fenced: bool, should_shut_down: bool) {
         debug!(target: target::CLUSTER, is_fenced, should_shut_down, "the controller has accepted a heartbeat");
 
+        self.state.health.is_fenced = is_fenced;
         let regular_ms = heartbeat_ms(self.cx);
         let Some(member) = &mut self.state.member else { return };
         member.last_error = None;

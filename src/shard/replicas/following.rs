@@ -50,6 +50,8 @@ const SOON_MS: u64 = 20;
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 /// The pause between the fetches of a replica that is skipping to the end of the tier.
 const TIER_SKIP_BACKOFF_MS: u64 = 100;
+/// How often the fetcher of a sick node checks whether it may continue.
+const SICK_CHECK_MS: u64 = 100;
 /// The pause after ListOffsets has failed for a partition.
 const SEEK_BACKOFF_MS: u64 = 1_000;
 
@@ -237,7 +239,7 @@ impl Replicas {
         }
         if cx.health.condition != NodeCondition::Healthy {
             // A fetch would make the leader add this replica to the ISR that it is leaving.
-            let later = backoff_deadline(cx);
+            let later = cx.now.mono.plus_ms(SICK_CHECK_MS);
             return self.deadlines.reset(&mut fetcher.wake_at, Some(later), Timer::Follow(leader));
         }
 

@@ -162,6 +162,7 @@ pub fn setup(
             replication_use: Arc::default(),
             descriptors: millrace::descriptors::Descriptors::new(None, shards).into(),
             // A free handoff makes the shards delegate even small batches.
+            allows_hold_down: Arc::default(),
             shard_loads: millrace::shard_loads::ShardLoads::new(shards, 0).into(),
             restrictions: std::sync::Arc::default(),
             share_sessions: Arc::default(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use millrace_authorizer::{Operation, ResourceKind};
 use millrace_coordinator::{GroupRequest, GroupResponse};
+use millrace_net::ErrorCode;
 use millrace_net::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
@@ -16,6 +17,14 @@ use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{OwnerRequest, OwnerResponse};
 use crate::shard::coordinators::coordinators;
 use crate::shard::network::ReplyTo;
+
+/// Returns the error of a listing for which a partition that this broker leads has returned `error`.
+///
+/// The partition's coordinator may be about to start or to move. A listing has no coordinator to look
+/// up, so clients give up on `NOT_COORDINATOR`, whereas they retry during a load.
+pub(super) fn listing_error(error: ErrorCode) -> ErrorCode {
+    if error == ErrorCode::NotCoordinator { ErrorCode::CoordinatorLoadInProgress } else { error }
+}
 
 impl Handler<'_> {
     pub(crate) fn list_groups(&mut self, to: &ReplyTo, body: ListGroupsRequest) {
@@ -39,7 +48,7 @@ impl Handler<'_> {
                 let GroupResponse::Listed(listed) = *result else { continue };
                 match listed {
                     Ok(groups) => response.groups.extend(groups),
-                    Err(error) => response.error_code = error.code(),
+                    Err(error) => response.error_code = listing_error(error).code(),
                 }
             }
 

@@ -11,6 +11,7 @@ use millrace_transactions::{TRANSACTION_TOPIC, TxnRequest, TxnResponse};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::amplification::{FILTER_BYTES_MAX, filter_bytes};
 use crate::shard::api::handlers::gather::Gather;
+use crate::shard::api::handlers::group_admin::listing_error;
 use crate::shard::api::handlers::transactions::txn_response;
 use crate::shard::context::OwnerRequest;
 use crate::shard::coordinators::offsets_topic;
@@ -66,7 +67,7 @@ impl Handler<'_> {
                 if let TxnResponse::Listed(Ok(more)) = result {
                     listed.extend(more);
                 } else if let TxnResponse::Listed(Err(error)) = result {
-                    response.error_code = error.code();
+                    response.error_code = listing_error(error).code();
                 }
             }
 

@@ -32,7 +32,7 @@ use crate::shard::replicas::Replicas;
 pub(super) const LOAD_BYTES: u32 = 256 << 10;
 /// The backoff after a failed read doubles from the minimum to the maximum.
 const BACKOFF_MS_MIN: u64 = 100;
-const BACKOFF_MS_MAX: u64 = 30_000;
+const BACKOFF_MS_MAX: u64 = 1_000;
 /// The interval between progress lines of a long load, ms.
 const REPORT_MS: u64 = 5_000;
 /// A load that took at least this long is logged when it ends, ms.
@@ -392,17 +392,20 @@ impl<M: StateMachine> Runtime<M> {
 
         // The exponent is capped so that the shift cannot overflow.
         let backoff_ms = (BACKOFF_MS_MIN << progress.failures.min(20)).min(BACKOFF_MS_MAX);
-        progress.failures += 1;
+        progress.failures = progress.failures.saturating_add(1);
 
         let name = Self::name(instance.partition);
         let content = M::CONTENT;
-        warn!(
-            target: target::COORDINATOR,
-            partition = name,
-            offset = %next_offset,
-            backoff_ms,
-            "cannot load {content} and will retry: {reason}"
-        );
+        // A lasting fault is logged less and less often.
+        if progress.failures.is_power_of_two() {
+            warn!(
+                target: target::COORDINATOR,
+                partition = name,
+                offset = %next_offset,
+                backoff_ms,
+                "cannot load {content} and will retry: {reason}"
+            );
+        }
         M::count_load_failure(&cx.counters);
         self.deadlines.add(cx.now.mono.plus_ms(backoff_ms), Timer::Retry(instance));
     }

@@ -36,7 +36,7 @@ use crate::shard::replicas::valid_batches;
 
 /// The first pause after an error, and how often it doubles.
 const BACKOFF_MS: u64 = 100;
-const BACKOFF_DOUBLINGS_MAX: u32 = 5;
+const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 /// The shortest time over which the rate is averaged, so that an early report does not inflate it.
 const RATE_WINDOW_MS_MIN: u64 = 100;
 /// A partition that either cluster holds up for so long reports an error.

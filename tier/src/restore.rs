@@ -43,7 +43,7 @@ use millrace_wire::PartitionId;
 
 use self::groups::Groups;
 use crate::cluster::Identity;
-use crate::format::{Entry, Manifest};
+use crate::format::{Entry, Index, Manifest};
 use crate::partition::empty_batch;
 use crate::progress::NEVER;
 use crate::task::{Io, Request, concurrently};
@@ -53,6 +53,8 @@ use crate::{Error, Result, backup, has_group_state, manifest, read};
 const EPOCH_MARGIN: i32 = 1_000;
 /// The most partitions in progress. Each may hold one remote segment in memory.
 const PARTITIONS_MAX: usize = 4;
+/// How often a partition is read again because a running cluster has replaced its objects.
+const REREADS_MAX: usize = 20;
 
 /// A completed restore.
 #[derive(Clone, Debug)]
@@ -212,34 +214,96 @@ async fn fence(io: &Io, plan: &Plan, mut survey: Survey) -> Result<Survey> {
     Ok(survey)
 }
 
+/// The segments that a partition's directory has so far, and the groups in them.
+struct Download {
+    entries: Vec<Entry>,
+    groups: Groups,
+}
+
+impl Download {
+    fn new(plan: &Plan) -> Self {
+        let from_cutoff = plan.cutoff.unwrap_or(NEVER).0..NEVER.0;
+        Self { entries: Vec::new(), groups: Groups::new(plan.discarded.with(from_cutoff)) }
+    }
+
+    /// Makes `directory` hold the local segments of `survey`, and returns the last entry's index.
+    async fn complete(
+        &mut self,
+        io: &Io,
+        plan: &Plan,
+        survey: &Survey,
+        directory: &Path,
+    ) -> Result<Index> {
+        let Survey { topic, manifest, unnamed_from, .. } = survey;
+        let local_start = match (manifest.prefix.tier, plan.options.mode) {
+            (None, _) => manifest.start,
+            // The node will read the stored manifest, which a rehearsal does not correct.
+            (Some(_), Mode::Rehearsal) => unnamed_from.unwrap_or(manifest.end),
+            (Some(_), Mode::TakeOver) => manifest.end,
+        };
+        let entries: Vec<Entry> = manifest.entries_from(local_start).copied().collect();
+
+        // A rewritten backup may lack the tombstones for the records that were downloaded.
+        if !entries.starts_with(&self.entries) {
+            io.file(directory, Request::Remove(directory.to_owned())).await?;
+            *self = Self::new(plan);
+        }
+        io.file(directory, Request::MakeDir(directory.to_owned())).await?;
+
+        for entry in entries.into_iter().skip(self.entries.len()) {
+            let (aborted, batches) =
+                write_segment(io, manifest, entry, entry.end, directory).await?;
+            if has_group_state(topic) {
+                self.groups.replay(topic, &batches, &aborted);
+            }
+            self.entries.push(entry);
+        }
+        read::last_index(io, manifest).await
+    }
+}
+
+/// Downloads a partition's local segments. A rehearsal fences no leader, so compaction and uploads
+/// replace objects meanwhile. It then continues with the newer manifest, which it leaves in `survey`.
+async fn download_current(
+    io: &Io,
+    plan: &Plan,
+    survey: &mut Survey,
+    directory: &Path,
+) -> Result<(Groups, Index)> {
+    let mut download = Download::new(plan);
+    for _ in 0..REREADS_MAX {
+        let error = match download.complete(io, plan, survey, directory).await {
+            Err(error) if error.is_damage() && plan.options.mode == Mode::Rehearsal => error,
+            result => return Ok((download.groups, result?)),
+        };
+
+        let topic = Arc::clone(&survey.topic);
+        let current = Survey::read(io, &plan.catalog, topic, survey.manifest.prefix).await?;
+        // The plan has not reported a loss that appears only now.
+        if current.manifest.version == survey.manifest.version || current.is_shortened {
+            return Err(error);
+        }
+        *survey = current;
+    }
+    Err(Error::conflict(format!(
+        "the cluster replaces the objects of {} faster than they are downloaded; rehearse from a \
+         copy of the store, or leave the topic out with --exclude",
+        survey.name()
+    )))
+}
+
 /// Writes one partition's directory. A tiered log starts empty at the tier's end, a compacted one
 /// is downloaded, and any other is empty.
-async fn partition(io: &Io, plan: &Plan, survey: Survey) -> Result<Restored> {
+async fn partition(io: &Io, plan: &Plan, mut survey: Survey) -> Result<Restored> {
     let directory = plan.options.root.join(survey.name());
-    let Survey { topic, manifest, unnamed_from, .. } = survey;
-    let PartitionId { topic: topic_id, index } = manifest.prefix.partition;
+    let (groups, last) = download_current(io, plan, &mut survey, &directory).await?;
 
-    io.file(&directory, Request::MakeDir(directory.clone())).await?;
+    let Survey { topic, manifest, .. } = survey;
+    let PartitionId { topic: topic_id, index } = manifest.prefix.partition;
     io.write_file(directory.join(PARTITION_METADATA_FILE), write_partition_metadata(topic_id))
         .await?;
     io.write_file(directory.join(LEADER_EPOCH_FILE), write_epochs(&manifest.epochs)).await?;
 
-    let local_start = match (manifest.prefix.tier, plan.options.mode) {
-        (None, _) => manifest.start,
-        // The node will read the stored manifest, which a rehearsal does not correct.
-        (Some(_), Mode::Rehearsal) => unnamed_from.unwrap_or(manifest.end),
-        (Some(_), Mode::TakeOver) => manifest.end,
-    };
-    let from_cutoff = plan.cutoff.unwrap_or(NEVER).0..NEVER.0;
-    let mut groups = Groups::new(plan.discarded.with(from_cutoff));
-    for entry in manifest.entries_from(local_start).copied().collect::<Vec<_>>() {
-        let (aborted, batches) = write_segment(io, &manifest, entry, entry.end, &directory).await?;
-        if has_group_state(&topic) {
-            groups.replay(&topic, &batches, &aborted);
-        }
-    }
-
-    let last = read::last_index(io, &manifest).await?;
     let producers = producer_snapshot::decode(&last.producers)
         .map_err(|error| Error::corrupt(&manifest.prefix.to_string(), error))?;
     io.write_file(directory.join(file_name(manifest.end, SNAPSHOT_SUFFIX)), last.producers).await?;

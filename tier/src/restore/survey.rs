@@ -39,8 +39,6 @@ impl Survey {
         topic: Arc<str>,
         prefix: Prefix,
     ) -> Result<Self> {
-        const ATTEMPTS: usize = 3;
-
         let mut survey = Self {
             topic,
             manifest: Manifest::absent(prefix),
@@ -55,12 +53,17 @@ impl Survey {
 
         // A leader that is still running may commit between the two reads.
         let mut keys = BTreeSet::new();
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..super::REREADS_MAX {
+            let previous = survey.manifest.version.take();
             survey.manifest = load_existing(io, prefix).await?;
             keys = io.list(&prefix.to_string()).await?.into_iter().collect();
             remove_damaged_end(io, &survey.manifest, &mut keys).await?;
             if is_consistent(&survey.manifest, &keys) {
                 return Ok(survey);
+            }
+            // Only a manifest that stays the same proves that the store is damaged.
+            if attempt > 0 && survey.manifest.version == previous {
+                break;
             }
         }
 

@@ -42,6 +42,10 @@ impl Cluster {
                         files.push((path, content));
                         Completion::Done { token, result: Ok(()) }
                     }
+                    Op::Remove { token, path } => {
+                        files.retain(|(file, _)| !file.starts_with(&path));
+                        Completion::Done { token, result: Ok(()) }
+                    }
                     Op::MakeDir { token, .. } => Completion::Done { token, result: Ok(()) },
                     other => panic!("a command submits {other:?}"),
                 });

@@ -198,6 +198,29 @@ fn rehearsal_serves_the_records_and_changes_nothing() -> Checked {
     Ok(())
 }
 
+#[test]
+fn rehearsal_continues_when_compaction_replaces_its_objects() -> Checked {
+    let mut run = filled(1)?;
+    run.produce_keyed(20)?;
+    run.settle()?;
+    let plan = run.plan_restore_with(Run::restore_options(Mode::Rehearsal))?;
+    let planned = manifest_of(&mut run, COMPACTED)?.entries().next().unwrap().id;
+
+    let mut end = 20;
+    while objects(&run).keys().any(|key| ObjectId::of_key(key) == Some(planned)) {
+        assert!(end < 2_000, "the backup is never rewritten");
+        run.produce_keyed(20)?;
+        run.settle()?;
+        end += 20;
+    }
+
+    let (outcome, files) = run.execute_restore(plan)?;
+    run.expect_end(&outcome);
+    run.start_on(&files)?;
+    assert_eq!(run.list_offset(COMPACTED, LATEST)?, end);
+    run.read_all().map(drop)
+}
+
 /// Returns a node with several pages of entries and no transactions.
 fn with_many_entries() -> Checked<Run> {
     let mut run = crate::tier::started(1)?;

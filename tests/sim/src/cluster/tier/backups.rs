@@ -30,12 +30,23 @@ impl Run {
 
     /// Returns what a restore would bring back now.
     pub fn plan_restore(&mut self) -> Checked<Plan> {
-        self.command(|io| async move { Plan::read(&io, &Options::new(LOG_DIR)).await })
+        self.plan_restore_with(Options::new(LOG_DIR))
     }
 
     /// Runs a restore, and returns its files instead of starting a node on them.
     pub fn run_restore(&mut self, options: Options) -> Checked<(Outcome, Files)> {
-        let outcome = self.command(|io| async move { restore::run(&io, &options).await })?;
+        let plan = self.plan_restore_with(options)?;
+        self.execute_restore(plan)
+    }
+
+    /// Plans a restore that may be executed later.
+    pub fn plan_restore_with(&mut self, options: Options) -> Checked<Plan> {
+        self.command(|io| async move { Plan::read(&io, &options).await })
+    }
+
+    /// Like [`Self::run_restore`], with an earlier plan.
+    pub fn execute_restore(&mut self, plan: Plan) -> Checked<(Outcome, Files)> {
+        let outcome = self.command(|io| async move { restore::execute(&io, plan).await })?;
         let files = std::mem::take(&mut self.checks.files).into_iter();
         Ok((
             outcome,

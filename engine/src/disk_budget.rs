@@ -31,6 +31,8 @@ pub enum SpaceLevel {
 
 /// A disk is low on space below this many times its headroom.
 const LOW_HEADROOMS: u64 = 3;
+/// The most replicas on one disk that are copied again at a time.
+const REBUILDS_MAX: usize = 4;
 
 /// The latest measurement of a disk, with the thresholds that follow from it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -124,6 +126,33 @@ struct State {
     usage: DiskUsage,
     /// The settled bytes of all shards when the measurement began.
     measured_bytes: u64,
+    /// The number of [`RebuildPermit`]s, and the sum of their bytes.
+    rebuilds: usize,
+    rebuild_bytes: u64,
+}
+
+/// Allows one replica to be copied again, until it is dropped.
+#[derive(Debug)]
+pub struct RebuildPermit {
+    budget: Arc<DiskBudget>,
+    bytes: u64,
+}
+
+impl Drop for RebuildPermit {
+    fn drop(&mut self) {
+        let mut state = self.budget.lock();
+        state.rebuilds -= 1;
+        state.rebuild_bytes -= self.bytes;
+    }
+}
+
+/// Why a replica cannot be copied again now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RebuildRefusal {
+    /// Other rebuilds must end first.
+    Busy,
+    /// The copy does not fit, although no other rebuild is running.
+    NoSpace,
 }
 
 /// The space of one file system, shared by all logs on it.
@@ -188,6 +217,26 @@ impl DiskBudget {
     pub fn has_room_for(&self, bytes: u64) -> bool {
         let state = self.lock();
         self.estimate_free(&state).saturating_sub(state.usage.headroom_bytes() / 4) >= bytes
+    }
+
+    /// Admits a rebuild that needs `bytes` more. All rebuilds together must leave twice the
+    /// headroom free, so that producers continue.
+    pub fn begin_rebuild(self: &Arc<Self>, bytes: u64) -> Result<RebuildPermit, RebuildRefusal> {
+        let mut state = self.lock();
+        let free_bytes = self.estimate_free(&state).saturating_sub(state.rebuild_bytes + bytes);
+        let fits = bytes == 0 || free_bytes >= 2 * state.usage.headroom_bytes();
+
+        if !fits && state.rebuilds == 0 {
+            return Err(RebuildRefusal::NoSpace);
+        }
+        if !fits || state.rebuilds >= REBUILDS_MAX {
+            return Err(RebuildRefusal::Busy);
+        }
+
+        state.rebuilds += 1;
+        state.rebuild_bytes += bytes;
+        drop(state);
+        Ok(RebuildPermit { budget: Arc::clone(self), bytes })
     }
 
     /// Decides on an append that exceeds its shard's allowance. The last batch may reach into the

@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, mpsc};
 
-use millrace_engine::{AppendError, DiskBudget, Eviction, LogConfig, Offset, SpaceLevel};
+use millrace_engine::{
+    AppendError, DiskBudget, Eviction, LogConfig, Offset, RebuildRefusal, SpaceLevel,
+};
 use millrace_io::ShardId;
 
 use crate::rig::{Rig, batch, small_segments};
@@ -106,4 +108,18 @@ fn the_minimum_age_counts_from_the_write_and_not_from_the_timestamp() {
     assert_eq!(rig.log.segment_usage(rig.world.now())[0].eviction, Some(Eviction::Delete));
     assert!(rig.log.evict(rig.world.now(), Offset(1), &mut rig.ops) > 0);
     assert_eq!(rig.log.log_start_offset(), Offset(1));
+}
+
+#[test]
+fn rebuilds_are_admitted_a_few_at_a_time_and_only_if_they_fit() {
+    let budget = budget(30 * MIB);
+    assert_eq!(budget.begin_rebuild(23 * MIB).err(), Some(RebuildRefusal::NoSpace));
+
+    let first = budget.begin_rebuild(12 * MIB).unwrap();
+    assert_eq!(budget.begin_rebuild(12 * MIB).err(), Some(RebuildRefusal::Busy));
+    let small: Vec<_> = (0..9).filter_map(|_| budget.begin_rebuild(1).ok()).collect();
+    assert_eq!(small.len(), 3);
+
+    drop(first);
+    assert!(budget.begin_rebuild(12 * MIB).is_ok());
 }

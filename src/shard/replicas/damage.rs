@@ -99,6 +99,16 @@ impl DamagedSegments {
         segment.repeats = segment.repeats.saturating_add(1);
     }
 
+    /// Makes the retries of a partition's segments due. Returns whether it has any.
+    pub(super) fn end_backoff(&mut self, now: Mono, id: PartitionId) -> bool {
+        let mut has_damage = false;
+        for (_, segment) in self.0.range_mut((id, Offset(0))..=(id, Offset(i64::MAX))) {
+            segment.retry_at = now;
+            has_damage = true;
+        }
+        has_damage
+    }
+
     pub(super) fn next_retry(&self) -> Option<Mono> {
         self.0.values().map(|segment| segment.retry_at).min()
     }

@@ -7,11 +7,12 @@
 //!
 //! The controller removes a replica only if a member of the ISR has no known damage. The old
 //! directory is kept as `…-stray` until the new log has every committed offset of the old one.
+//! A disk admits a few rebuilds at a time, and only those that fit ([`RebuildPermit`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use millrace_engine::{LeaderEpoch, Log, Offset, Opening};
+use millrace_engine::{LeaderEpoch, Log, Offset, Opening, RebuildPermit, RebuildRefusal};
 use millrace_io::{Mono, ShardId};
 use millrace_replication::BrokerId;
 use millrace_replication::report::Condition;
@@ -28,6 +29,9 @@ use crate::shard::replicas::{ReplicaMessage, Replicas};
 /// How long a replica stays outside the ISR before it is emptied, ms. The leader may still have
 /// proposed to add it after its last fetch.
 const OUTSIDE_MS: u64 = 1_000;
+/// How long a rebuild waits for space before it does without the old copy, ms. The previous rebuild's
+/// old copy may still be being deleted.
+const SPACE_WAIT_MS: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -100,11 +104,22 @@ struct OldCopy {
     is_needed: bool,
 }
 
+/// What a rebuild does with the replica's current directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disposal {
+    Keep,
+    Delete,
+}
+
 /// The incomplete replicas of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Rebuilds {
     stages: BTreeMap<PartitionId, Stage>,
     old_copies: BTreeMap<PartitionId, OldCopy>,
+    /// The replicas that are being copied again.
+    permits: BTreeMap<PartitionId, RebuildPermit>,
+    /// Since when each waiting replica has lacked the space for a second copy.
+    without_space: BTreeMap<PartitionId, Mono>,
     /// The logs that may have lost their first segments.
     moved_starts: BTreeSet<PartitionId>,
 }
@@ -113,10 +128,19 @@ impl Rebuilds {
     pub(super) fn forget(&mut self, id: PartitionId) {
         self.stages.remove(&id);
         self.old_copies.remove(&id);
+        self.permits.remove(&id);
+        self.without_space.remove(&id);
         self.moved_starts.remove(&id);
     }
 
     fn set_stage(&mut self, id: PartitionId, stage: Option<Stage>) {
+        if matches!(stage, Some(Stage::Outside { .. })) {
+            // A replica that does not fetch must not hold up the others.
+            self.permits.remove(&id);
+        } else {
+            self.without_space.remove(&id);
+        }
+
         match stage {
             Some(stage) => self.stages.insert(id, stage),
             None => self.stages.remove(&id),
@@ -161,6 +185,46 @@ impl Rebuilds {
         }
     }
 
+    /// Obtains the disk's permit for a rebuild. Returns `None` if the rebuild must wait.
+    fn admit(
+        &mut self,
+        cx: &Context,
+        partition: &Partition,
+        mismatch: Option<Mismatch>,
+    ) -> Option<Disposal> {
+        let id = partition.id;
+        let Some(budget) = cx.disk_budgets.get(partition.log_dir) else {
+            return Some(Disposal::Keep);
+        };
+
+        let (permit, disposal) = match budget.begin_rebuild(partition.log.size_bytes()) {
+            Ok(permit) => (permit, Disposal::Keep),
+            Err(RebuildRefusal::Busy) => {
+                self.without_space.remove(&id);
+                return None;
+            }
+            Err(RebuildRefusal::NoSpace) => {
+                let since = self.without_space.entry(id).or_insert_with(|| {
+                    warn!(
+                        target: target::REPLICATION,
+                        partition = partition.name(),
+                        bytes = partition.log.size_bytes(),
+                        "this replica must be copied again, but its disk has no room for a second copy"
+                    );
+                    cx.now.mono
+                });
+                if cx.now.mono < since.plus_ms(SPACE_WAIT_MS)
+                    || !is_superseded(cx, partition, mismatch)
+                {
+                    return None;
+                }
+                (budget.begin_rebuild(0).ok()?, Disposal::Delete)
+            }
+        };
+        self.permits.insert(id, permit);
+        Some(disposal)
+    }
+
     /// Removes a replica's previous directory once the new log is in sync and has all its records.
     fn maybe_remove_old_copy(
         &mut self,
@@ -199,6 +263,29 @@ impl Rebuilds {
     }
 }
 
+/// Whether a log is only an outdated prefix of what enough in-sync replicas have. Its
+/// leader has accepted its last epoch and has committed records beyond its end.
+fn is_superseded(cx: &Context, partition: &Partition, mismatch: Option<Mismatch>) -> bool {
+    let (Some(replica), Some(metadata)) = (&partition.replica, cx.partition_metadata(partition.id))
+    else {
+        return false;
+    };
+    // A second in-sync replica covers damage on the leader, which a follower cannot see.
+    let copies_min = replica.min_isr.max(2).min(metadata.replicas.len().saturating_sub(1)).max(1);
+    mismatch == Some(Mismatch::BehindCompaction) && metadata.isr.len() >= copies_min
+}
+
+/// Whether a replica still has to catch up, and has a leader from which it can.
+fn is_copying(cx: &Context, partitions: &Partitions, id: PartitionId) -> bool {
+    let own_id = BrokerId(cx.setup.node_id);
+    !partitions.get(id).is_some_and(Partition::has_failed)
+        && cx.partition_metadata(id).is_some_and(|metadata| {
+            metadata.leader != BrokerId::NONE
+                && metadata.replicas.contains(&own_id)
+                && !metadata.isr.contains(&own_id)
+        })
+}
+
 impl Replicas {
     /// Stops a follower that differs from its leader, so that it leaves the ISR and is rebuilt.
     #[cold]
@@ -214,8 +301,9 @@ impl Replicas {
             self.rebuilds.stages.entry(id).or_insert(Stage::Damaged);
         }
 
+        self.rebuilds.permits.retain(|id, _| is_copying(cx, &self.partitions, *id));
         for id in self.rebuilds.stages.keys().copied().collect::<Vec<_>>() {
-            self.update_rebuild_stage(cx, id);
+            self.advance_rebuild_stage(cx, id);
             self.maybe_rebuild(cx, id);
         }
         for id in self.rebuilds.old_copies.keys().copied().collect::<Vec<_>>() {
@@ -223,8 +311,30 @@ impl Replicas {
         }
     }
 
-    /// Follows a change of a replica's damage or of its partition's ISR.
+    /// Follows a change of a partition's leader or ISR.
     pub(super) fn update_rebuild_stage(&mut self, cx: &Context, id: PartitionId) {
+        if self.rebuilds.permits.contains_key(&id) {
+            // The next rebuild may be waiting for this one.
+            self.reports.check_soon(cx, &mut self.deadlines);
+        }
+        if let Some(Stage::Outside {
+            mismatch: mismatch @ Some(Mismatch::BehindCompaction), ..
+        }) = self.rebuilds.stages.get_mut(&id)
+            && let Some(partition) = self.partitions.get(id)
+            && cx.partition_metadata(id).is_some_and(|metadata| {
+                metadata.leader_epoch != partition.log.spec().leader_epoch.0
+            })
+        {
+            // The new leader may have the deletions, or lack records. A fetch compares the logs again.
+            *mismatch = None;
+        }
+
+        self.scrubber().retry_repairs(cx, id);
+        self.advance_rebuild_stage(cx, id);
+    }
+
+    /// Moves a replica to the stage that its damage and its partition's ISR call for.
+    fn advance_rebuild_stage(&mut self, cx: &Context, id: PartitionId) {
         let Some(&stage) = self.rebuilds.stages.get(&id) else { return };
         let next = stage.next(cx, &self.partitions, self.scrubber.damaged(), id);
         self.rebuilds.set_stage(id, next);
@@ -253,26 +363,52 @@ impl Replicas {
             return;
         }
 
+        if let Some(disposal) = self.rebuilds.admit(cx, partition, mismatch) {
+            self.rebuild(cx, id, mismatch, disposal);
+        }
+    }
+
+    fn rebuild(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        mismatch: Option<Mismatch>,
+        disposal: Disposal,
+    ) {
+        let partition = self.partitions.get(id).expect("the rebuild was just admitted");
         let name = partition.name();
         let end = partition.log.high_watermark();
         let last_epoch = partition.log.epoch_of(end.plus(-1));
         // The new log must not inherit the old one's compaction progress.
         let cleaner_key = CleanerKey::of(partition);
         cx.send(ShardId(0), ReplicaMessage::Cleaned(cleaner_key, Offset(0)));
-        let path = self.rename_partition_to_stray(cx, id).expect("the replica exists");
+
+        // These outlive the removal of the replica. An interrupted rebuild keeps only its first copy.
+        let permit = self.rebuilds.permits.remove(&id);
+        let mut old = self.rebuilds.old_copies.remove(&id);
+        if disposal == Disposal::Delete || old.is_some() && is_superseded(cx, partition, mismatch) {
+            self.delete_partition(cx, id);
+        } else {
+            let path = self.rename_partition_to_stray(cx, id).expect("the replica exists");
+            old = Some(OldCopy { path, end, last_epoch, is_needed: false });
+        }
 
         let reason = match mismatch {
             Some(Mismatch::BehindCompaction) => "was behind for longer than delete.retention.ms",
             Some(Mismatch::MissingStart) => "lacks the first offsets of a compacted log",
             None => "cannot be repaired in place",
         };
+        let fate = match &old {
+            Some(old) => format!("{} is kept until then", old.path.display()),
+            None => "the outdated copy is deleted to make room".to_owned(),
+        };
         warn!(
             target: target::REPLICATION,
             partition = name,
-            "this replica {reason}, so it is copied again from the leader; {} is kept until then",
-            path.display()
+            "this replica {reason}, so it is copied again from the leader; {fate}"
         );
         cx.counters.replica_rebuilds.add(1);
-        self.rebuilds.old_copies.insert(id, OldCopy { path, end, last_epoch, is_needed: false });
+        self.rebuilds.permits.extend(permit.map(|permit| (id, permit)));
+        self.rebuilds.old_copies.extend(old.map(|old| (id, old)));
     }
 }

@@ -70,6 +70,8 @@ struct Job {
     scrub: Scrub,
     is_of_pass: bool,
     file: Option<FileRef>,
+    /// The length of the file when it was opened for a repair.
+    file_bytes: u64,
     step: Step,
     /// Replicas that were not tried yet for the current damage.
     sources: Vec<BrokerId>,
@@ -110,6 +112,7 @@ impl Job {
             scrub,
             is_of_pass: false,
             file: None,
+            file_bytes: 0,
             step: Step::Throttled,
             sources: Vec::new(),
             attempt: Attempt::NoSource,
@@ -218,6 +221,13 @@ impl ScrubberMut<'_> {
         self.state.suspects.insert((id, segment.base));
         if self.state.job.is_none() && cx.is_serving() {
             self.deadlines.reset(&mut self.state.deadline, Some(Mono(0)), Timer::Scrub);
+        }
+    }
+
+    /// Retries a partition's repairs at once, because a replica with the records may have returned.
+    pub(super) fn retry_repairs(&mut self, cx: &Context, id: PartitionId) {
+        if self.state.damaged.end_backoff(cx.now.mono, id) && self.state.job.is_none() {
+            self.wake_in(cx, 0);
         }
     }
 
@@ -594,6 +604,29 @@ impl ScrubberMut<'_> {
         self.state.job = Some(Job { step: Step::OpeningToRepair(source, fetched), ..job });
     }
 
+    /// Counts what a patch that ends at byte `end` adds to its file. Returns false if that would
+    /// take the disk's headroom.
+    fn reserve_space(&self, cx: &Context, job: &Job, end: u64) -> bool {
+        let bytes = end.saturating_sub(job.file_bytes);
+        let budget = self
+            .partitions
+            .get(job.id)
+            .and_then(|partition| cx.disk_budgets.get(partition.log_dir));
+        let Some(budget) = budget.filter(|_| bytes > 0) else { return true };
+
+        let has_room = budget.has_room_for(bytes + budget.usage().headroom_bytes());
+        if has_room {
+            budget.record_written(cx.id, bytes);
+        } else {
+            self.log_segment(
+                job,
+                Finding::Corruption,
+                "cannot be repaired until its disk has room",
+            );
+        }
+        has_room
+    }
+
     /// Starts the operation that follows `step` in a repair.
     fn on_repair_completion(
         &mut self,
@@ -609,6 +642,7 @@ impl ScrubberMut<'_> {
         let position = from.position;
         if let Completion::Opened { result, .. } = &completion {
             job.file = result.as_ref().ok().map(|(file, _)| file.clone());
+            job.file_bytes = result.as_ref().map_or(0, |(_, bytes)| *bytes);
         }
         let (Some(log), Some(file)) = (self.log_of(&job), job.file.clone()) else {
             return self.try_next_source(cx, network, job);
@@ -639,6 +673,9 @@ impl ScrubberMut<'_> {
                     return self.try_next_source(cx, network, job);
                 };
                 self.state.damaged.on_attempt(cx.now.mono, job.key(), Attempt::Fit);
+                if !self.reserve_space(cx, &job, position + patch.len() as u64) {
+                    return self.wake_in(cx, 0);
+                }
                 (
                     Step::Writing(source, patch.len()),
                     Op::Write { token, file, position, chunks: vec![patch] },

@@ -448,6 +448,7 @@ impl Replicas {
             if !is_compacted && batch.header.base_offset > partition.log.log_end_offset() {
                 self.rebuilds.on_gap_copied(id);
             }
+            partition.inherit_before(cx.now.mono, &batch.header);
             if partition.log.append_replica(cx.now, &batch, ticket.pack(), &mut cx.ops).is_err() {
                 *state = State::BackingOff(cx.now.mono.plus_ms(backoff_ms));
                 break;

@@ -72,7 +72,7 @@ pub(crate) struct Replica {
     /// Whether the high watermark has reached `epoch_start`. A coordinator may load only then.
     pub(crate) is_settled: bool,
     epoch_start: i64,
-    /// This is set when the broker takes over the leadership.
+    /// This is set at the first change of the leader.
     pub(super) inherited: Option<InheritedBatches>,
     pub(super) deletions: Deletions,
     pub(super) throttled_sides: ThrottledSides,
@@ -275,7 +275,7 @@ impl Replicas {
             let end = partition.log.log_end_offset().0;
             partition.log.begin_epoch(LeaderEpoch(metadata.leader_epoch), &mut cx.ops);
             if !replica.is_leading() {
-                replica.inherited = Some(InheritedBatches::of(&partition.log));
+                replica.inherited.get_or_insert_default().record(cx.now.mono, &partition.log);
             }
             replica.lead(Leading::new(own_id, metadata, end, now_ms), end);
             cx.counters.leader_elections.add(1);
@@ -312,7 +312,6 @@ impl Replicas {
         }
 
         if was_leading {
-            replica.inherited = None;
             self.events.push_back(ReplicaEvent::Resigned(id));
         }
         replica.fail_waiting_requests(cx);

@@ -548,6 +548,7 @@ impl Partitions {
         for slot in slots {
             let Some(partition) = self.at_mut(slot) else { continue };
             partition.log.expire_producers(cx.now);
+            partition.expire_inherited(cx.now.mono);
             let count = partition.log.producers().len();
             if count >= partition.log.spec().config.producers_max {
                 let name = self.name(slot);

@@ -4,6 +4,9 @@
 //! that it applies to. A copy that has those records and then falls behind for longer never gets
 //! it. The copy would keep a deleted key, or end an aborted transaction with the next commit
 //! marker.
+//!
+//! A Millrace source reports whether it still has all deletions from the fetch offset on
+//! ([`Log::has_deletions_from`]). Without that report, any gap may have held one.
 
 use millrace_io::WallMs;
 
@@ -24,12 +27,19 @@ pub struct CatchUp {
     requested_at: Option<WallMs>,
     /// Whether the copy began empty and has yet to reach the source's end.
     is_first_copy: bool,
+    /// Whether the source has reported that the gaps in its latest response held no deletion.
+    has_all_deletions: bool,
 }
 
 impl CatchUp {
     /// Records when the fetch was sent whose response comes next.
     pub const fn on_request(&mut self, time: WallMs) {
         self.requested_at = Some(time);
+    }
+
+    /// Records whether the source still had every tombstone and marker from the fetch offset on.
+    pub const fn on_response(&mut self, has_all_deletions: bool) {
+        self.has_all_deletions = has_all_deletions;
     }
 
     /// Records that the copy has all records that its source had committed at `time`.
@@ -77,7 +87,7 @@ impl CatchUp {
         // After such a lag, a gap may have held a tombstone or a marker that the copy needs.
         if lag_ms >= config.delete_retention_ms.max(lag_ms_min) {
             self.is_first_copy = false;
-            if lacks_offsets {
+            if lacks_offsets && !self.has_all_deletions {
                 return false;
             }
         }

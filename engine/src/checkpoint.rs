@@ -15,7 +15,8 @@
 //! recovered from their directories. A checkpoint only speeds up startup and is never required.
 //!
 //! An archive is read from its end, so readers ignore bytes that precede it. The first `extra`
-//! bytes are a second archive with the fields that were added to version 2.
+//! bytes are a second archive with the fields that were added to version 2. In the same way,
+//! those bytes may begin with `DELETIONS_MAGIC`, a `u32` length and a third archive.
 //!
 //! Version 1 was stored only in the first log directory, covered the logs of all directories, and
 //! identified them by path.
@@ -40,6 +41,8 @@ const VERSION_AT: usize = 8;
 const EXTRA_BYTES_AT: usize = 12;
 const ARCHIVE_BYTES_AT: usize = 16;
 const CRC_AT: usize = 24;
+/// Precedes the archive of each compacted partition's position and `deletions_from`.
+const DELETIONS_MAGIC: &[u8] = b"MILLRDEL";
 
 /// The checkpointed state of one segment. Offsets are plain integers so that they can be archived.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -90,6 +93,9 @@ pub struct PartitionCheckpoint {
     /// Whether the log has not been opened since a reboot, and may lack unsynced data.
     #[rkyv(with = Skip)]
     pub is_from_earlier_boot: bool,
+    /// The offset from which no tombstone or transaction marker has expired, if that is known.
+    #[rkyv(with = Skip)]
+    pub deletions_from: Option<i64>,
 }
 
 /// The checkpoint of one shard's partitions in one log directory.
@@ -154,10 +160,42 @@ impl ShardCheckpoint {
             }
         }
 
-        if extras.is_empty() {
+        let mut bytes = self.encode_deletions();
+        if !extras.is_empty() || !bytes.is_empty() {
+            let archive =
+                rkyv::to_bytes::<rancor::Error>(&extras).expect("plain values always archive");
+            bytes.extend_from_slice(&archive);
+        }
+        bytes
+    }
+
+    /// Returns the third archive with its prefix, or no bytes if it would be empty.
+    fn encode_deletions(&self) -> Vec<u8> {
+        let partitions = self.partitions.iter().zip(0..);
+        let offsets: Vec<(u32, i64)> = partitions
+            .filter_map(|((.., partition), index)| Some((index, partition.deletions_from?)))
+            .collect();
+        if offsets.is_empty() {
             return Vec::new();
         }
-        rkyv::to_bytes::<rancor::Error>(&extras).expect("plain values always archive").to_vec()
+
+        let archive =
+            rkyv::to_bytes::<rancor::Error>(&offsets).expect("plain values always archive");
+        let length = u32::try_from(archive.len()).expect("an archive has 32-bit offsets");
+        [DELETIONS_MAGIC, &length.to_le_bytes(), &archive].concat()
+    }
+
+    /// Applies the third archive, if the extra bytes have one. Returns `None` if it is invalid.
+    fn decode_deletions(&mut self, extra: &[u8]) -> Option<()> {
+        let Some(rest) = extra.strip_prefix(DELETIONS_MAGIC) else { return Some(()) };
+        let (length, rest) = rest.split_first_chunk()?;
+        let archive = rest.get(..u32::from_le_bytes(*length) as usize)?;
+
+        for (index, offset) in rkyv::from_bytes::<Vec<(u32, i64)>, rancor::Error>(archive).ok()? {
+            let (.., partition) = self.partitions.get_mut(index as usize)?;
+            partition.deletions_from = Some(offset);
+        }
+        Some(())
     }
 
     /// Applies the added fields. Returns `None` if they are invalid.
@@ -205,6 +243,7 @@ impl ShardCheckpoint {
             .get(..u32_at(header, EXTRA_BYTES_AT) as usize)
             .ok_or(CheckpointError::Header)?;
         checkpoint.decode_extra(extra).ok_or(CheckpointError::Archive)?;
+        checkpoint.decode_deletions(extra).ok_or(CheckpointError::Archive)?;
         Ok(checkpoint)
     }
 
@@ -321,6 +360,7 @@ mod tests {
             producers_offset: 10,
             producers: vec![1, 2, 3],
             is_from_earlier_boot: false,
+            deletions_from: None,
         };
         let partitions = vec![("logs-0".to_owned(), 1, partition)];
         ShardCheckpoint { cache_id: 99, broker_epoch: Some(12), partitions }
@@ -334,6 +374,9 @@ mod tests {
     #[test]
     fn extra_fields_read_back_and_are_invisible_to_a_reader_without_them() {
         let mut checkpoint = sample();
+        checkpoint.partitions[0].2.deletions_from = Some(8);
+        assert_eq!(ShardCheckpoint::decode(&checkpoint.encode()).as_ref(), Ok(&checkpoint));
+
         checkpoint.partitions[0].2.is_from_earlier_boot = true;
         checkpoint.partitions[0].2.segments[0].abort_count = 3;
         let mut bytes = checkpoint.encode();

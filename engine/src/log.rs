@@ -184,6 +184,7 @@ impl Log {
     pub fn open<M>(spec: LogSpec, opening: Opening, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::new(spec, now);
         let previous = Previous::from_inventory(opening.inventory(log.appender.contract()));
+        log.compacted.restore_deletions(opening.checkpoint.as_ref());
         log.begin_recovery(opening, previous, ops);
         log
     }

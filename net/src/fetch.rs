@@ -225,6 +225,9 @@ fn write_partition_tags(writer: &mut Writer, partition: &PartitionData, version:
     if partition.snapshot_id != SnapshotId::default() {
         tagged.add(2, |writer| partition.snapshot_id.encode(writer, version));
     }
+    if partition.has_all_deletions {
+        tagged.add(crate::fetch_response::ALL_DELETIONS_TAG, |writer| writer.bool(true));
+    }
     tagged.finish(writer);
 }
 

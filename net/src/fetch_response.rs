@@ -12,6 +12,8 @@ use crate::messages::fetch::{EpochEndOffset, FetchResponse};
 
 /// The first version with topic ids.
 pub const TOPIC_IDS_FROM: i16 = 13;
+/// The tag of Millrace's own field `has_all_deletions`.
+pub(crate) const ALL_DELETIONS_TAG: u32 = 10_000;
 
 /// A leader's response to a follower's fetch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +44,8 @@ pub struct ReplicaData {
     /// Set if the logs diverge: the leader's largest epoch up to the follower's last, and its end
     /// offset.
     pub diverging: Option<(i32, i64)>,
+    /// Whether the leader reports that no tombstone or marker from the fetch offset on has expired.
+    pub has_all_deletions: bool,
     /// The record batches, as a slice of the response frame.
     pub records: Bytes,
 }
@@ -74,6 +78,7 @@ impl ReplicaResponse {
                     high_watermark: data.high_watermark,
                     log_start_offset: data.log_start_offset,
                     diverging: if end_offset >= 0 { Some((epoch, end_offset)) } else { None },
+                    has_all_deletions: data.has_all_deletions,
                     records: data.records.unwrap_or_default(),
                 })
             }));
@@ -131,11 +136,14 @@ impl ReplicaData {
         let records = if records.is_empty() { Bytes::new() } else { frame.slice_ref(records) };
 
         let mut diverging = None;
+        let mut has_all_deletions = false;
         reader.tagged_fields(|tag, reader| {
             // Tag 0 is the diverging epoch with its end offset.
             if tag == 0 {
                 diverging = Some((reader.i32()?, reader.i64()?));
                 reader.skip_tagged_fields()?;
+            } else if tag == ALL_DELETIONS_TAG {
+                has_all_deletions = reader.bool()?;
             }
             Ok(())
         })?;
@@ -147,6 +155,7 @@ impl ReplicaData {
             high_watermark,
             log_start_offset,
             diverging,
+            has_all_deletions,
             records,
         })
     }

@@ -17,6 +17,7 @@ use crate::batch::walk::{BatchEnd, BatchIter, BatchView};
 use crate::compaction::fates::{Aborted, Fates};
 use crate::compaction::{
     BatchFate, BatchPolicy, CleanRules, Cleaned, KeyOffsets, MapOutcome, WhenEmpty, clean_batch,
+    horizon_of,
 };
 use crate::ids::ProducerId;
 use crate::legacy::is_message;
@@ -114,6 +115,8 @@ pub(super) struct Filtered {
     pub(super) changed: u64,
     /// The number of records that were removed.
     pub(super) removed_records: u64,
+    /// The end of the last batch that may have lost a tombstone or a marker to its age, or 0.
+    pub(super) expired_end: Offset,
 }
 
 /// Runs pass 2 over a chunk, filtering obsolete records out of its batches.
@@ -122,6 +125,7 @@ pub(super) fn clean_chunk(chunk: CleanChunk) -> Filtered {
     let mut kept = Vec::new();
     let mut changed = 0;
     let mut removed_records = 0;
+    let mut expired_end = Offset(0);
     let mut chunks = Vec::new();
     let mut markers = Vec::new();
     // This is the range of unchanged input that has not been added to `chunks` yet.
@@ -141,7 +145,13 @@ pub(super) fn clean_chunk(chunk: CleanChunk) -> Filtered {
             markers.push(header.base_offset);
         }
 
-        match clean_batch(view, &keys, BatchPolicy { fate, when_empty }, rules) {
+        let cleaned = clean_batch(view, &keys, BatchPolicy { fate, when_empty }, rules);
+        let is_due = horizon_of(&header).is_some_and(|horizon| horizon <= rules.now);
+        if is_due && !matches!(cleaned, Ok(Cleaned::Keep)) {
+            expired_end = header.next_offset();
+        }
+
+        match cleaned {
             Ok(Cleaned::Keep) => {
                 if unchanged.end != view.position {
                     push_unchanged(&bytes, &unchanged, &mut chunks);
@@ -170,7 +180,7 @@ pub(super) fn clean_chunk(chunk: CleanChunk) -> Filtered {
     });
 
     push_unchanged(&bytes, &unchanged, &mut chunks);
-    Filtered { keys, fates, consumed, kept, markers, chunks, changed, removed_records }
+    Filtered { keys, fates, consumed, kept, markers, chunks, changed, removed_records, expired_end }
 }
 
 fn push_unchanged(bytes: &Bytes, unchanged: &Range<usize>, chunks: &mut Vec<Bytes>) {

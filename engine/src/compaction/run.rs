@@ -414,11 +414,21 @@ impl Compaction {
         result: Result<Computed, IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
-        let Filtered { keys, fates, consumed, kept, markers, chunks, changed, removed_records } =
-            result.ok().and_then(Computed::take).ok_or(RunError::WorkerPanicked)?;
+        let Filtered {
+            keys,
+            fates,
+            consumed,
+            kept,
+            markers,
+            chunks,
+            changed,
+            removed_records,
+            expired_end,
+        } = result.ok().and_then(Computed::take).ok_or(RunError::WorkerPanicked)?;
         self.keys = Some(keys);
         self.fates = fates;
         self.report.removed_records += removed_records;
+        log.compaction_offsets_mut().on_deletions_expired(expired_end);
         self.advance_source(consumed, ops)?;
 
         let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };

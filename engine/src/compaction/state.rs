@@ -8,6 +8,7 @@ use millrace_io::{FileRef, IoError, Mono, Op};
 
 use crate::Offset;
 use crate::batch::BatchHeader;
+use crate::checkpoint::PartitionCheckpoint;
 use crate::compaction::fates::{Aborted, Fates};
 use crate::compaction::passes::LastOffsets;
 use crate::compaction::txn_merge::TxnIndexMerge;
@@ -78,6 +79,10 @@ pub(crate) struct CompactionOffsets {
     pub(super) mapped_to: Offset,
     /// The offset from which compaction keeps tombstones. See [`Log::keep_tombstones_from`].
     pub(super) tombstones_kept_from: Offset,
+    /// No tombstone or marker at or above this offset has expired, here or in a log that was copied.
+    deletions_from: Offset,
+    /// While the log opens, the size and the end offset for which `deletions_from` was recorded.
+    unverified: Option<Box<(u64, Offset)>>,
 }
 
 impl CompactionOffsets {
@@ -85,7 +90,51 @@ impl CompactionOffsets {
         cleaned_to: Offset(0),
         mapped_to: Offset(0),
         tombstones_kept_from: Offset(i64::MAX),
+        deletions_from: Offset(0),
+        unverified: None,
     };
+
+    /// Returns `None` while the log opens.
+    pub(crate) fn deletions_from(&self) -> Option<Offset> {
+        self.unverified.is_none().then_some(self.deletions_from)
+    }
+
+    #[inline]
+    pub(crate) fn has_deletions_from(&self, offset: Offset) -> bool {
+        offset < self.mapped_to && offset >= self.deletions_from
+    }
+
+    /// Records that tombstones or markers below `end` may be missing.
+    pub(crate) fn on_deletions_expired(&mut self, end: Offset) {
+        self.deletions_from = self.deletions_from.max(end);
+    }
+
+    /// Adopts what a checkpoint records about deletions. Without that, any may have expired.
+    pub(crate) fn restore_deletions(&mut self, checkpoint: Option<&PartitionCheckpoint>) {
+        self.deletions_from = Offset(i64::MAX);
+        if let Some(checkpoint) = checkpoint
+            && let Some(offset) = checkpoint.deletions_from
+        {
+            let bytes = checkpoint
+                .segments
+                .iter()
+                .map(|segment| segment.bytes)
+                .fold(0, u64::saturating_add);
+            self.deletions_from = Offset(offset);
+            self.unverified = Some(Box::new((bytes, Offset(checkpoint.written))));
+        }
+    }
+
+    /// Compares the recovered log with its checkpoint. One that differs may have been compacted
+    /// since, even by Apache Kafka.
+    pub(crate) fn verify_deletions(&mut self, segments: &[Segment], end: Offset) {
+        let bytes = || segments.iter().map(|segment| segment.bytes).sum::<u64>();
+        let has_changed =
+            self.unverified.take().is_some_and(|recorded| *recorded != (bytes(), end));
+        if has_changed || self.deletions_from > end {
+            self.deletions_from = end;
+        }
+    }
 
     pub(crate) fn keep_tombstones_from(&mut self, offset: Option<Offset>) {
         self.tombstones_kept_from = offset.unwrap_or(Offset(i64::MAX));

@@ -18,6 +18,8 @@ impl Log {
 
 impl PartitionCheckpoint {
     pub(crate) fn of(log: &Log) -> Self {
+        let deletions_from =
+            log.compacted.deletions_from().filter(|_| log.spec.config.cleanup_compact);
         Self {
             segments: log.segment_checkpoints(),
             log_start: log.offsets.log_start().0,
@@ -29,6 +31,7 @@ impl PartitionCheckpoint {
             producers_offset: log.offsets.written().0,
             producers: log.written_producers(),
             is_from_earlier_boot: false,
+            deletions_from: deletions_from.map(|offset| offset.0),
         }
     }
 }

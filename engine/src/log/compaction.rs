@@ -66,6 +66,13 @@ impl Log {
         self.compacted.keep_tombstones_from(offset);
     }
 
+    /// Returns whether compaction has passed `offset`, but no tombstone or transaction marker from
+    /// there on has expired. A copy that ends at `offset` can then continue, however old it is.
+    #[inline]
+    pub fn has_deletions_from(&self, offset: Offset) -> bool {
+        self.compacted.has_deletions_from(offset)
+    }
+
     /// Returns whether a compaction is in progress.
     pub const fn is_compacting(&self) -> bool {
         self.compaction.is_some()

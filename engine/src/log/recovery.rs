@@ -249,6 +249,7 @@ impl Log {
         let is_compacted = self.spec.config.cleanup_compact;
         let mapped_to = if is_compacted { self.segments.active().base_offset } else { Offset(0) };
         self.compacted.restore_mapped_to(mapped_to);
+        self.compacted.verify_deletions(&self.segments[..], self.offsets.log_end());
 
         self.tip = Tip::of(self.segments.active());
         // Existing data is assumed to be uncached, and only the log's own sync makes it durable.

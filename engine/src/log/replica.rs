@@ -61,6 +61,11 @@ impl Log {
             self.begin_below(base_offset, now, ops)?;
         }
 
+        // The source has compacted this range, and its gaps may have held deletions.
+        if base_offset > self.offsets.log_end() || header.record_count <= header.last_offset_delta {
+            self.compacted.on_deletions_expired(header.next_offset());
+        }
+
         self.activity.record_append(now.mono);
         let stamped = batch.stamp(base_offset, header.leader_epoch, now.wall);
         let rolls = self.place_batch(now, &header);

@@ -590,3 +590,27 @@ fn random_workloads_keep_the_last_value_of_every_key() {
         Workload::new(seed).run();
     }
 }
+
+#[test]
+fn log_knows_from_where_it_has_all_deletions() {
+    let mut rig = Rig::new(compacted());
+    let tombstone = Offset(put(&mut rig, "deleted", None));
+    overwrite_keys(&mut rig, 60);
+    compact(&mut rig).expect("it is dirty");
+    assert!(rig.log.has_deletions_from(tombstone));
+    let outdated = rig.log.checkpoint();
+
+    rig.run_for_ms(2_000);
+    overwrite_keys(&mut rig, 60);
+    compact(&mut rig).expect("it is dirty");
+    let checkpoint = Some(rig.close());
+    rig.reopen(Opening { checkpoint, is_clean: true, ..Opening::default() });
+    assert!(!rig.log.has_deletions_from(tombstone));
+    assert!(rig.log.has_deletions_from(tombstone.next()));
+
+    for checkpoint in [Some(outdated), None] {
+        rig.kill();
+        rig.reopen(Opening { checkpoint, ..Opening::default() });
+        assert!(!rig.log.has_deletions_from(tombstone));
+    }
+}

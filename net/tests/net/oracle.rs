@@ -100,6 +100,7 @@ fn without_extensions(text: &str) -> String {
         "wants_health: false",
         "wants_details: false",
         "padding: \"\"",
+        "has_all_deletions: false",
         "is_sick: false",
         "unreachable_brokers: []",
         "nearly_full_log_dirs: []",

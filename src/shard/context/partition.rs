@@ -287,6 +287,8 @@ pub(crate) struct ReadDone {
     pub redirect: Option<ReadRedirect>,
     /// True if the reader has all records that it may read.
     pub is_at_end: bool,
+    /// True if the records are compacted, but no deletion from the read offset on has expired.
+    pub has_all_deletions: bool,
     /// A small number that no other replica on this node has now.
     pub replica_number: u32,
 }

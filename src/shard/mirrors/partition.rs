@@ -323,6 +323,8 @@ impl Mirrored {
             current_leader_epoch: leader.epoch,
             fetch_offset,
             last_fetched_epoch,
+            // Only a fetch with a log start offset learns whether its records lack deletions.
+            log_start_offset: 0,
             partition_max_bytes: env.cx.setup.replicas.bytes_max,
             ..FetchPartition::default()
         })
@@ -458,6 +460,7 @@ impl Mirrored {
         if !log.can_append_replica(&first) {
             return self.fail(replaced(end.0 - 1));
         }
+        self.catch_up.on_response(data.has_all_deletions);
         if !self.catch_up.admits(env.cx.now.wall, log, &data.records, Offset(data.high_watermark)) {
             return self.fail(format!(
                 "it was behind for longer than delete.retention.ms, and the source may have \

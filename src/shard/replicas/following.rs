@@ -708,6 +708,7 @@ impl Partition {
     fn may_continue(&mut self, cx: &Context, requested_at: WallMs, data: &ReplicaData) -> bool {
         let catch_up = &mut self.replica.as_mut().expect("a follower is a replica").catch_up;
         catch_up.on_request(requested_at);
+        catch_up.on_response(data.has_all_deletions);
         catch_up.admits(cx.now.wall, &self.log, &data.records, Offset(data.high_watermark))
     }
 }

@@ -113,6 +113,7 @@ impl Replicas {
         let replica_number = slot * u32::from(cx.setup.shards) + u32::from(cx.id.0);
         let recent = plan.as_ref().and_then(|plan| self.partitions.recent_appends.find(slot, plan));
         let mut done = ReadDone { plan, recent, is_at_end, replica_number, ..partition.offsets() };
+        done.has_all_deletions = partition.log.has_deletions_from(offset);
 
         let is_watched =
             read.watch == Watch::Always || (read.watch == Watch::IfEmpty && done.plan.is_none());

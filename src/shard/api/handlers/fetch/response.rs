@@ -247,6 +247,8 @@ fn partition_data(
     if let Some(done) = entry.state.done() {
         (data.high_watermark, data.log_start_offset) = done.offsets();
         data.last_stable_offset = done.last_stable_offset;
+        // Followers and mirrors send a log start offset, and consumers do not.
+        data.has_all_deletions = done.has_all_deletions && entry.request.log_start_offset >= 0;
         match done.redirect {
             None => {}
             Some(ReadRedirect::Diverging(epoch, end_offset)) => {

@@ -25,6 +25,7 @@ import inputs
 import mirrors
 import moves
 import operations
+import resumption
 import security
 import shares
 import storage
@@ -51,6 +52,7 @@ MUTANTS += group_types.MUTANTS
 MUTANTS += tier.MUTANTS
 MUTANTS += moves.MUTANTS
 MUTANTS += mirrors.MUTANTS
+MUTANTS += resumption.MUTANTS
 
 
 def mutated() -> dict[str, str]:

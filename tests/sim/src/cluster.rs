@@ -27,6 +27,7 @@ mod nodes;
 mod operator;
 mod overload;
 mod plant;
+pub mod resumption;
 mod rules;
 mod script;
 pub mod service;

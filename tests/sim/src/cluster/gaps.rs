@@ -44,11 +44,15 @@ pub enum Fault {
     FlippedBeforeCompaction,
     /// A node is down while a tombstone is written and removed.
     BehindCompaction,
+    /// A node is down for as long, but keys are only overwritten.
+    BehindOverwrites,
+    /// A node misses a tombstone, and its disk has no room for a second copy.
+    BehindWithoutRoom,
 }
 
 impl Fault {
     /// Every fault.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::LostSegment,
         Self::LostStart,
         Self::LostEverywhere,
@@ -57,6 +61,8 @@ impl Fault {
         Self::FlippedBit,
         Self::FlippedBeforeCompaction,
         Self::BehindCompaction,
+        Self::BehindOverwrites,
+        Self::BehindWithoutRoom,
     ];
 }
 
@@ -94,7 +100,11 @@ pub fn play(
     let is_compacted = match fault {
         Fault::LostSegment | Fault::FlippedBit => run.cluster.rng.chance_per_mille(500),
         Fault::LostEverywhere | Fault::RemovedStarts | Fault::RemovedStartOfOne => false,
-        Fault::FlippedBeforeCompaction | Fault::BehindCompaction | Fault::LostStart => true,
+        Fault::FlippedBeforeCompaction
+        | Fault::BehindCompaction
+        | Fault::BehindOverwrites
+        | Fault::BehindWithoutRoom
+        | Fault::LostStart => true,
     };
     run.create_topic(is_compacted)?;
     (0..22).try_for_each(|key| run.write(key, Some(0)))?;
@@ -219,7 +229,9 @@ impl Run {
                 // New values for the first keys make the other replicas compact that segment.
                 (0..8).try_for_each(|key| self.write(key, Some(1)))?;
             }
-            Fault::BehindCompaction => self.fall_behind_compaction()?,
+            Fault::BehindCompaction => _ = self.fall_behind_compaction(None)?,
+            Fault::BehindOverwrites => _ = self.fall_behind_compaction(Some(1))?,
+            Fault::BehindWithoutRoom => self.fall_behind_without_room()?,
         }
         Ok(())
     }
@@ -309,9 +321,9 @@ impl Run {
         self.cluster.nodes[node].world.disk_mut().flip_bit(path, position);
     }
 
-    /// Keeps a node away while key 0 is deleted. Writes of key 1 roll the segments meanwhile, so
-    /// that compaction can remove the tombstone.
-    fn fall_behind_compaction(&mut self) -> Result<(), String> {
+    /// Keeps a node away while key 0 gets `value`. Writes of key 1 roll the segments meanwhile, so
+    /// that compaction can remove a tombstone. Returns the node.
+    fn fall_behind_compaction(&mut self, value: Option<u8>) -> Result<usize, String> {
         // The first node may be the only controller.
         let node = 1 + self.cluster.rng.index(REPLICAS - 1);
         let until = self.cluster.now + 10 * SECOND;
@@ -327,10 +339,27 @@ impl Run {
         }
         self.cluster.run(2 * SECOND)?;
 
-        self.write(0, None)?;
+        self.write(0, value)?;
         while self.cluster.now < until {
             self.write(1, Some(1))?;
             self.cluster.pause(200)?;
+        }
+        Ok(node)
+    }
+
+    fn fall_behind_without_room(&mut self) -> Result<(), String> {
+        let index = self.fall_behind_compaction(None)?;
+        let node = &mut self.cluster.nodes[index];
+        node.kill(self.cluster.now + SECOND);
+
+        // The headroom is a sixteenth of the disk, and a second copy must leave twice that.
+        node.world.disk_mut().put(PathBuf::from("/ballast"), vec![0; 16 << 20]);
+        node.set_disk_size(node.world.disk().used_bytes() / 9 * 10);
+        self.cluster.run(5 * SECOND)?;
+
+        let mut counters = self.cluster.nodes[index].counters();
+        if counters.any(|counters| counters.replica_rebuilds.get() > 0) {
+            return Err("a replica is copied again without waiting for room".to_owned());
         }
         Ok(())
     }

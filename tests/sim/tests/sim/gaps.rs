@@ -24,9 +24,14 @@ fn incomplete_replicas_are_repaired_and_serve_no_gap() {
 
         if matches!(
             fault,
-            Fault::FlippedBeforeCompaction | Fault::BehindCompaction | Fault::LostStart
+            Fault::FlippedBeforeCompaction
+                | Fault::BehindCompaction
+                | Fault::BehindWithoutRoom
+                | Fault::LostStart
         ) {
             assert!(rebuilds > 0, "{fault:?} never needed a rebuild");
+        } else if fault == Fault::BehindOverwrites {
+            assert_eq!(rebuilds, 0, "no key was deleted");
         }
     }
 }

@@ -15,6 +15,7 @@ mod log_dirs;
 mod merging;
 mod moves;
 mod placement;
+mod resumption;
 mod seeds;
 mod single_broker;
 mod stops;

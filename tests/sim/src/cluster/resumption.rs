@@ -1,0 +1,135 @@
+//! Directed scenarios in which clients must continue as soon as a fault has ended.
+
+use millrace_engine::{BatchBuilder, BatchSpec, ProducerId, ProducerStamp};
+use millrace_net::ErrorCode;
+use millrace_net::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_net::messages::list_groups::ListGroupsRequest;
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_world::DiskStall;
+
+use super::node::{id_of, leader_index};
+use super::script::Script as _;
+use super::terms::{Control, Scenario};
+use super::{Cluster, MS, Parameters, REPLICAS, SECOND};
+use crate::setup::LOG_DIR;
+
+const TOPIC: &str = "resumed";
+
+/// Three voters with the default timeouts, and one partition with `min.insync.replicas=2`.
+pub struct Run(Cluster);
+
+impl Run {
+    /// Starts the cluster and creates the topic.
+    pub fn start(seed: u64) -> Result<Self, String> {
+        let terms = Parameters {
+            control: Control::Joined,
+            has_moves: false,
+            ..Parameters::scripted(seed, REPLICAS, Scenario::Sickness)
+        };
+        let mut cluster = Cluster::new(terms, false);
+        cluster.nodes.iter_mut().for_each(|node| node.has_default_timeouts = true);
+        cluster.await_health()?;
+
+        let name = "min.insync.replicas".to_owned();
+        let topic = CreatableTopic {
+            name: TOPIC.to_owned(),
+            num_partitions: 1,
+            replication_factor: 3,
+            configs: vec![CreatableTopicConfig { name, value: Some("2".to_owned()) }],
+            ..CreatableTopic::default()
+        };
+        cluster.call_node(
+            0,
+            &CreateTopicsRequest { topics: vec![topic], ..Default::default() },
+            5,
+        )?;
+        cluster.run(5 * SECOND)?;
+        Ok(Self(cluster))
+    }
+
+    fn leader(&self) -> usize {
+        leader_index(self.0.image(), TOPIC, 0).unwrap_or(0)
+    }
+
+    /// Sends one producer's record with this sequence number until it is acknowledged, for at most
+    /// `ms`. Returns its offset.
+    pub fn write_within(&mut self, base_sequence: i32, ms: u64) -> Result<i64, String> {
+        let producer = ProducerStamp { id: ProducerId(7), epoch: 0, base_sequence };
+        let mut batch = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
+        batch.append(self.0.nodes[0].world.now().wall.0, None, Some(b"value"), &[]);
+        let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
+        let topic_data =
+            vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
+        let request =
+            ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 500, topic_data };
+
+        let deadline = self.0.now + ms * MS;
+        loop {
+            let response = self.0.call_node(self.leader(), &request, 9)?;
+            let result = response
+                .and_then(|mut response| response.responses.pop()?.partition_responses.pop());
+            if self.0.now > deadline {
+                return Err(format!("record {base_sequence} takes more than {ms} ms: {result:?}"));
+            }
+            if let Some(result) = result.filter(|result| result.error_code == 0) {
+                return Ok(result.base_offset);
+            }
+            self.0.pause(50)?;
+        }
+    }
+
+    /// Stalls the disks of the first `count` nodes for 12 s, and returns when they work again.
+    pub fn freeze_disks(&mut self, count: usize) -> Result<(), String> {
+        let until = self.0.now + 12 * SECOND;
+        for node in &mut self.0.nodes[..count] {
+            node.stalled_until = until;
+            node.world.stall_disk(DiskStall { dir: LOG_DIR.into(), until, blocks_shards: false });
+        }
+        self.0.run(12 * SECOND)
+    }
+
+    /// Waits until all replicas are in sync, and returns how many seconds that took.
+    pub fn await_isr(&mut self) -> Result<u64, String> {
+        for seconds in 1..90 {
+            self.0.run(SECOND)?;
+            let partition = self.0.image().partition(TOPIC, 0).expect("it was created");
+            if (0..REPLICAS).all(|node| partition.isr.contains(&id_of(node))) {
+                return Ok(seconds);
+            }
+        }
+        Err("a replica stays out of sync".to_owned())
+    }
+
+    /// Suspends the leader until another has replaced it.
+    pub fn change_leader(&mut self) -> Result<(), String> {
+        let leader = self.leader();
+        self.0.nodes[leader].pause_until(self.0.now + 15 * SECOND);
+        self.0.run(15 * SECOND)?;
+        assert_ne!(self.leader(), leader);
+        self.await_isr().map(drop)
+    }
+
+    /// Restarts all nodes, and returns the errors of ListGroups in the following seconds.
+    pub fn list_groups_after_start(&mut self) -> Result<Vec<ErrorCode>, String> {
+        let request = FindCoordinatorRequest { key: "group".to_owned(), ..Default::default() };
+        self.0.call_node(0, &request, 2)?;
+        self.0.run(2 * SECOND)?;
+        let now = self.0.now;
+        self.0.nodes.iter_mut().for_each(|node| node.kill(now + SECOND));
+
+        let mut errors = Vec::new();
+        while self.0.now < now + 8 * SECOND {
+            for node in 0..REPLICAS {
+                let response = self.0.call_node(node, &ListGroupsRequest::default(), 4)?;
+                errors.extend(
+                    response.and_then(|response| ErrorCode::from_code(response.error_code)),
+                );
+            }
+            self.0.pause(1)?;
+        }
+        Ok(errors)
+    }
+}

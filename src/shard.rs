@@ -51,7 +51,7 @@ use crate::shard::metadata::{
 };
 use crate::shard::mirrors::{Mirrors, MirrorsMut};
 use crate::shard::network::{Channel, Network, NetworkEvent, NetworkMessage};
-use crate::shard::replicas::{ReplicaEvent, ReplicaMessage, ReplicaNotice, Replicas};
+use crate::shard::replicas::{FetcherId, ReplicaEvent, ReplicaMessage, ReplicaNotice, Replicas};
 
 pub use api::table::HANDLED;
 pub use context::DiskSpace;
@@ -493,8 +493,13 @@ impl Shard {
                 NetworkEvent::BrokerGone(broker, client) => {
                     self.metadata().report_lost(broker, client);
                 }
-                NetworkEvent::Peer(Channel::Leader(broker), event) => {
-                    self.replicas.on_leader_event(&mut self.cx, &mut self.network, broker, event);
+                NetworkEvent::Peer(Channel::Leader(leader), event) => {
+                    let from = FetcherId { leader, is_catching_up: false };
+                    self.replicas.on_leader_event(&mut self.cx, &mut self.network, from, event);
+                }
+                NetworkEvent::Peer(Channel::CatchUp(leader), event) => {
+                    let from = FetcherId { leader, is_catching_up: true };
+                    self.replicas.on_leader_event(&mut self.cx, &mut self.network, from, event);
                 }
                 NetworkEvent::Peer(Channel::Repair(broker), event) => {
                     self.replicas.on_repair_event(&mut self.cx, &mut self.network, broker, event);

@@ -11,6 +11,7 @@ mod certificates;
 pub(crate) mod channels;
 mod client;
 mod clients;
+mod fetch_size;
 mod limiter;
 mod login;
 mod logins;
@@ -32,6 +33,7 @@ mod unsent;
 pub(crate) use authorization::Need;
 pub(crate) use certificates::{ReloadRequest, desired_tls};
 pub(crate) use channels::{Channel, InFlightRequest, Route, SourceChannel, greeting};
+pub(crate) use fetch_size::FetchSize;
 pub(crate) use login::Handshake;
 pub(crate) use logins::scram_id;
 pub(crate) use peer_security::{ClientSecurity, can_dial};
@@ -128,7 +130,8 @@ pub(crate) enum NetworkMessage {
 pub(crate) enum NetworkEvent {
     /// The connection of a waiting request was closed.
     Abandoned(Key),
-    /// The shard is stopping, so a long-polling request must be completed now.
+    /// A long-polling request must be completed now, because the shard is stopping or another node
+    /// has sent a further request.
     Expired(Key),
     /// The connection on which a broker sent its heartbeats was closed.
     BrokerGone(BrokerId, Key),

@@ -37,7 +37,7 @@ mod verification;
 mod waiters;
 mod wal;
 
-pub(crate) use following::valid_batches;
+pub(crate) use following::{FetcherId, valid_batches};
 pub(crate) use partitions::{Partition, refuse};
 
 use std::collections::{BTreeMap, VecDeque};
@@ -52,7 +52,7 @@ use millrace_replication::report::ReplicaReport;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{Context, MessageBatch, PartitionId, TopicPartition};
-use crate::shard::network::{Channel, Network, PeerEvent};
+use crate::shard::network::{Network, PeerEvent};
 use crate::shard::replicas::compaction::checkpoints::{CleanerCheckpoints, CleanerKey};
 use crate::shard::replicas::compaction::{Compactions, CompactionsMut};
 use crate::shard::replicas::deferred::Deferred;
@@ -102,7 +102,7 @@ enum Timer {
     /// A recovery that is still running logs its progress.
     Recovery,
     /// The backoff of a leader's fetcher is over.
-    Follow(BrokerId),
+    Follow(FetcherId),
     /// The shard stops waiting for the files of new logs to be created.
     NewLogs,
     /// Idle files are closed, and the opens that wait for a descriptor are retried.
@@ -373,27 +373,27 @@ impl Replicas {
             }
             Timer::Recovery => self.log_recovery_progress(cx),
             Timer::Losses => self.on_losses_due(cx),
-            Timer::Follow(leader) => self.on_follow_due(cx, network, leader),
+            Timer::Follow(from) => self.on_follow_due(cx, network, from),
             Timer::OpenFiles => self.on_open_files_due(cx, network),
             Timer::NewLogs => self.maybe_report_applied(cx),
         }
     }
 
-    /// Handles an event of the channel on which this shard follows `leader`.
+    /// Handles an event of a channel on which this shard follows a leader.
     pub(crate) fn on_leader_event(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
-        leader: BrokerId,
+        from: FetcherId,
         event: PeerEvent,
     ) {
         match event {
-            PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Leader(leader), leader),
-            PeerEvent::Ready => self.follow(cx, network, leader),
+            PeerEvent::NeedsRoute => network.dial_broker(cx, from.channel(), from.leader),
+            PeerEvent::Ready => self.follow(cx, network, from),
             PeerEvent::Response(sent, frame) => {
-                self.on_leader_response(cx, network, leader, sent, &frame);
+                self.on_leader_response(cx, network, from, sent, &frame);
             }
-            PeerEvent::Lost => self.followers.on_leader_lost(cx, network, leader),
+            PeerEvent::Lost => self.followers.on_leader_lost(cx, network, from),
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod conformance;
 mod divergence;
+mod flow;
 mod hosts;
 mod limits;
 mod pipelining;

@@ -21,6 +21,7 @@ mod connections;
 mod corpus;
 mod corrupt;
 mod descriptors;
+mod distance;
 mod dynamic;
 mod fast_paths;
 mod fetch_sessions;

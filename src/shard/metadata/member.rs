@@ -161,6 +161,7 @@ impl MetadataMut<'_> {
                 (host.clone(), *port)
             }
             Channel::Leader(_)
+            | Channel::CatchUp(_)
             | Channel::Transactions(_)
             | Channel::Shares(_)
             | Channel::Repair(_)
@@ -230,6 +231,7 @@ impl MetadataMut<'_> {
             (Forwarding, Lost) => {}
             (
                 Channel::Leader(_)
+                | Channel::CatchUp(_)
                 | Channel::Transactions(_)
                 | Channel::Shares(_)
                 | Channel::Repair(_)

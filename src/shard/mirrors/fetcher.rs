@@ -17,7 +17,7 @@ use millrace_wire::Uuid;
 use crate::shard::context::{OffsetSpec, PartitionId};
 use crate::shard::mirrors::env::Env;
 use crate::shard::mirrors::partition::{Mirrored, Want};
-use crate::shard::network::{InFlightRequest, SourceChannel};
+use crate::shard::network::{FetchSize, InFlightRequest, SourceChannel};
 
 /// How long a fetch waits for a partition that is not ready to be part of it.
 const RECHECK_MS: u16 = 100;
@@ -68,6 +68,8 @@ pub(super) struct Fetcher {
     /// The members that the next fetch examines. All others are fetched from unchanged offsets.
     active: BTreeSet<PartitionId>,
     requested: BTreeMap<PartitionId, FetchPartition>,
+    /// The source's high watermarks of the partitions that may be behind them.
+    source_ends: BTreeMap<PartitionId, i64>,
     /// The partitions and look-ups of the ListOffsets request in flight.
     seeking: Vec<(PartitionId, OffsetSpec)>,
     /// Whether that request only refreshes the source's ends.
@@ -101,6 +103,7 @@ impl Fetcher {
             members: BTreeSet::new(),
             active: BTreeSet::new(),
             requested: BTreeMap::new(),
+            source_ends: BTreeMap::new(),
             seeking: Vec::new(),
             is_refreshing: false,
             refreshed_at: Mono(0),
@@ -128,6 +131,7 @@ impl Fetcher {
     pub(super) fn remove(&mut self, id: PartitionId) {
         self.members.remove(&id);
         self.requested.remove(&id);
+        self.source_ends.remove(&id);
         self.seeking.retain(|(other, _)| *other != id);
         self.is_outdated = true;
     }
@@ -216,6 +220,14 @@ impl Fetcher {
 
     /// Sends a fetch with the changes of the active partitions. `rate` is the throttle, if any.
     fn fetch(&mut self, env: &mut Env<'_>, partitions: &Partitions, rate: Option<u64>) {
+        // A throttled fetch asks for the bytes of a quarter of a second.
+        let quantum = rate.map_or(u64::MAX, |rate| rate / 4 + 1);
+        let channel = env.channel(self.channel);
+        let Some(size) = env.network.peers().fetch_size(env.cx, channel) else { return };
+        if size.has_grown() {
+            self.enlarge_lagging(size.limit_growth(quantum));
+        }
+
         let is_full = self.session.needs_full_fetch();
         let changed = self.active.iter().filter_map(|id| partitions.get(id));
         let changes = changed.map(|partition| {
@@ -247,14 +259,24 @@ impl Fetcher {
 
         let limits = env.cx.setup.replicas;
         let wait_ms = if self.active.is_empty() { i32::MAX } else { RECHECK_MS.into() };
-        // A throttled fetch asks for the bytes of a quarter of a second.
-        let quantum = rate.and_then(|rate| i32::try_from(rate / 4 + 1).ok()).unwrap_or(i32::MAX);
         request.max_wait_ms = limits.wait_ms_max.min(wait_ms);
         request.min_bytes = 1;
-        request.max_bytes = env.network.peers().fetch_bytes_max(env.cx).min(quantum);
+        request.max_bytes = size.response_bytes.min(i32::try_from(quantum).unwrap_or(i32::MAX));
 
         let version_max = if self.uses_names { TOPIC_IDS_FROM - 1 } else { i16::MAX };
         env.call(self.channel, request, version_max);
+    }
+
+    /// Divides the response among the partitions that are behind the source.
+    fn enlarge_lagging(&mut self, size: FetchSize) {
+        self.source_ends.retain(|id, end| {
+            self.requested.get(id).is_some_and(|position| position.fetch_offset < *end)
+        });
+
+        let bytes = size.partition_bytes(self.source_ends.len());
+        for id in &self.active {
+            self.requested.entry(*id).and_modify(|position| position.partition_max_bytes = bytes);
+        }
     }
 
     /// Handles a response. Returns true if a partition's leader may have changed.
@@ -292,6 +314,7 @@ impl Fetcher {
                 && let Some(partition) = partitions.get_mut(&id)
             {
                 partition.on_fetched(env, position.fetch_offset, data);
+                self.source_ends.insert(id, data.high_watermark);
                 // After progress, the next fetch need not keep the interval between empty fetches.
                 if partition.changed_at == env.now() {
                     self.not_before = env.now();

@@ -33,6 +33,7 @@ use self::progress::{Progress, upload_ms};
 use crate::config::membership::host_and_port;
 use crate::logging::target;
 use crate::shard::context::{Context, TokenOwner};
+use crate::shard::network::fetch_size::{FetchSize, LinkSpeed};
 use crate::shard::network::peer_security::{ClientSecurity, PeerSecurity};
 use crate::shard::network::{Network, NetworkEvent, PeerEvent, Timer};
 
@@ -49,6 +50,8 @@ pub(crate) enum Channel {
     Isr,
     /// Fetches from a broker that leads partitions which this shard follows.
     Leader(BrokerId),
+    /// Fetches from such a broker for the replicas that lack committed records.
+    CatchUp(BrokerId),
     /// Carries transaction requests to another broker.
     Transactions(BrokerId),
     /// Carries share state requests and dead letters to another broker.
@@ -86,7 +89,7 @@ impl Channel {
     const fn fetched_responses(self) -> usize {
         if matches!(self, Self::Source(_, SourceChannel::Fetch(_))) {
             2
-        } else if matches!(self, Self::Leader(_)) {
+        } else if matches!(self, Self::Leader(_) | Self::CatchUp(_)) {
             1
         } else {
             0
@@ -184,6 +187,7 @@ pub(super) struct Link {
     pub(super) progress: Progress,
     /// A replaced connection that stays open; see [`Network::replace_connection`].
     replaced: Option<SocketId>,
+    speed: LinkSpeed,
     versions: Vec<ApiVersion>,
     correlation_id: i32,
     sent: VecDeque<InFlightRequest>,
@@ -268,11 +272,13 @@ impl Channels {
         self.links.get(&channel).is_none_or(|link| link.sent.is_empty())
     }
 
-    /// Returns the size that one fetch of a follower or a mirror may request, so that the responses
-    /// of all fetchers fit in the shard's memory.
-    pub(crate) fn fetch_bytes_max(&self, cx: &Context) -> i32 {
+    /// Returns the limits of a follower's or a mirror's next fetch, if its channel is ready. The
+    /// responses of all fetchers fit in the shard's memory.
+    #[inline]
+    pub(crate) fn fetch_size(&self, cx: &Context, channel: Channel) -> Option<FetchSize> {
+        let link = self.links.get(&channel).filter(|link| link.stage == Stage::Ready)?;
         let share = cx.setup.shared.memory.shard.fetched / self.fetched_responses.max(1);
-        cx.setup.replicas.response_bytes_max.min(i32::try_from(share).unwrap_or(i32::MAX))
+        Some(link.speed.fetch_size(&cx.setup, share))
     }
 
     /// Returns true if no TLS channel has work to do.
@@ -460,6 +466,7 @@ impl Network {
         let connection = Connection::new(socket, RESPONSE_BYTES_MAX);
         link.connection = Some(connection);
         link.progress = Progress::default();
+        link.speed = LinkSpeed::default();
         link.stage = Stage::Greeting;
         self.peers.sockets.insert(socket, channel);
 
@@ -538,6 +545,10 @@ impl Network {
         let Some(link) = self.peers.links.get_mut(&channel) else { return };
         if link.connection.is_none() {
             return;
+        }
+
+        if link.sent.is_empty() {
+            link.speed.on_request(cx.now.mono);
         }
 
         // The mask keeps the id from becoming negative when it wraps around.
@@ -724,6 +735,7 @@ impl Network {
         for frame in frames.drain(..) {
             let Some(link) = self.peers.links.get_mut(&channel) else { return };
             let Some(sent) = link.sent.pop_front() else { return self.fail_channel(cx, channel) };
+            link.speed.on_response(cx.now.mono, frame.len());
             let mut reader = Reader::new(&frame);
             let header = decode_response_header(&mut reader, sent.key, sent.version);
             if header != Ok(sent.correlation_id) {

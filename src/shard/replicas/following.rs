@@ -9,6 +9,9 @@
 //!
 //! A fetch acknowledges all earlier records, so it is sent only when they are as durable as the
 //! topic's durability contract requires. Source: KIP-101, KIP-279, KIP-595.
+//!
+//! Replicas that lack committed records fetch on a second connection to their leader, so that no
+//! producer waits for their large responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,11 +37,12 @@ use tracing::error;
 
 use crate::logging::target;
 use crate::shard::context::{Context, NodeCondition, OffsetSpec, PartitionId, Recipient};
-use crate::shard::network::{Channel, InFlightRequest, Network};
+use crate::shard::network::{Channel, FetchSize, InFlightRequest, Network, greeting};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::rebuild::Mismatch;
 use crate::shard::replicas::reports::Reports;
+use crate::shard::replicas::throttles::{ThrottledSides, Throttles};
 use crate::shard::replicas::truncation::Divergence;
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
@@ -46,6 +50,10 @@ use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 /// taken over. This is also the first backoff after an error, because a leader often learns of its
 /// election slightly later than its followers.
 const SOON_MS: u64 = 20;
+/// A fetcher without partitions keeps its connection for this long, because one often returns.
+const UNUSED_MS: u64 = 10_000;
+/// The number of the request that ends a parked fetch. The greeting has 0.
+const INTERRUPTION: u64 = 1;
 /// How often the pause after a corrupt batch doubles, starting from `replica.fetch.backoff.ms`.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 /// The pause between the fetches of a replica that is skipping to the end of the tier.
@@ -71,7 +79,25 @@ enum State {
     BackingOff(Mono),
 }
 
-/// The state of fetching from one leader.
+/// Identifies one of the two fetchers that a shard may have for a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FetcherId {
+    pub leader: BrokerId,
+    /// Whether its replicas are behind their leader's high watermark.
+    pub is_catching_up: bool,
+}
+
+impl FetcherId {
+    pub(super) const fn channel(self) -> Channel {
+        if self.is_catching_up {
+            Channel::CatchUp(self.leader)
+        } else {
+            Channel::Leader(self.leader)
+        }
+    }
+}
+
+/// The state of fetching on one connection.
 #[derive(Debug, Default)]
 struct Fetcher {
     partitions: BTreeMap<PartitionId, State>,
@@ -91,16 +117,18 @@ struct Fetcher {
     /// The backoff after a partition error. It grows up to `replica.fetch.backoff.ms`.
     backoff_ms: u64,
     wake_at: Option<Mono>,
+    /// When the fetcher ends, if it has no partitions.
+    ends_at: Option<Mono>,
     session: ClientSession,
 }
 
 /// The fetchers of one shard.
 #[derive(Debug)]
 pub(crate) struct Followers {
-    fetchers: BTreeMap<BrokerId, Fetcher>,
-    by_partition: BTreeMap<PartitionId, BrokerId>,
-    /// The leader of each fetch response whose batches are being appended.
-    requests: Slab<BrokerId>,
+    fetchers: BTreeMap<FetcherId, Fetcher>,
+    by_partition: BTreeMap<PartitionId, FetcherId>,
+    /// The fetcher of each fetch response whose batches are being appended.
+    requests: Slab<FetcherId>,
     /// An empty vector, kept for decoding responses.
     spare: Vec<ReplicaData>,
 }
@@ -117,10 +145,10 @@ impl Followers {
 
     pub(super) fn check_invariants(&self) {
         let mut followed = 0;
-        for (leader, fetcher) in &self.fetchers {
+        for (from, fetcher) in &self.fetchers {
             followed += fetcher.partitions.len();
             for id in fetcher.partitions.keys() {
-                debug_assert_eq!(self.by_partition.get(id), Some(leader), "{id:?}");
+                debug_assert_eq!(self.by_partition.get(id), Some(from), "{id:?}");
             }
             debug_assert!(fetcher.requested.keys().all(|id| fetcher.partitions.contains_key(id)));
         }
@@ -133,12 +161,12 @@ impl Followers {
         self.state_mut(id);
     }
 
-    /// Activates a partition, and returns its leader and its state.
-    fn state_mut(&mut self, id: PartitionId) -> Option<(BrokerId, &mut State)> {
-        let leader = *self.by_partition.get(&id)?;
-        let fetcher = self.fetchers.get_mut(&leader)?;
+    /// Activates a partition, and returns its fetcher and its state.
+    fn state_mut(&mut self, id: PartitionId) -> Option<(FetcherId, &mut State)> {
+        let from = *self.by_partition.get(&id)?;
+        let fetcher = self.fetchers.get_mut(&from)?;
         fetcher.active.push(id);
-        Some((leader, fetcher.partitions.get_mut(&id)?))
+        Some((from, fetcher.partitions.get_mut(&id)?))
     }
 
     /// Starts fetching a partition from `leader`.
@@ -150,28 +178,60 @@ impl Followers {
         partition: &Partition,
         leader: BrokerId,
     ) {
-        let id = partition.id;
-        let previous_leader = self.by_partition.insert(id, leader);
-        debug_assert!(previous_leader.is_none(), "{id:?} is already being followed");
+        let own_id = BrokerId(cx.setup.node_id);
+        let metadata = cx.partition_metadata(partition.id);
+        let is_catching_up = metadata.is_some_and(|metadata| !metadata.isr.contains(&own_id));
+        self.assign(cx, network, deadlines, partition.id, FetcherId { leader, is_catching_up });
+    }
 
-        let fetcher = self.fetchers.entry(leader).or_default();
+    /// Adds a partition to a fetcher.
+    fn assign(
+        &mut self,
+        cx: &Context,
+        network: &mut Network,
+        deadlines: &mut Deadlines<Timer>,
+        id: PartitionId,
+        from: FetcherId,
+    ) {
+        let previous = self.by_partition.insert(id, from);
+        debug_assert!(previous.is_none(), "{id:?} is already being followed");
+
+        let fetcher = self.fetchers.entry(from).or_default();
         fetcher.partitions.insert(id, State::Fetching);
         fetcher.active.push(id);
         fetcher.backoff_ms = SOON_MS;
-        // At epoch 0 the partition is new, which does not justify cancelling a parked fetch.
-        let has_changed_leader = partition.log.spec().leader_epoch.0 > 0;
-        fetcher.is_outdated |= fetcher.is_requesting && has_changed_leader;
+        fetcher.ends_at = None;
+        fetcher.is_outdated = fetcher.is_requesting;
 
         // A timer starts the fetch, because the same image may add thousands more partitions.
         let deadline = cx.now.mono.plus_ms(if fetcher.is_requesting { SOON_MS } else { 0 });
-        deadlines.reset(&mut fetcher.wake_at, Some(deadline), Timer::Follow(leader));
-        network.open_channel(cx, Channel::Leader(leader));
+        deadlines.reset(&mut fetcher.wake_at, Some(deadline), Timer::Follow(from));
+        network.open_channel(cx, from.channel());
+    }
+
+    /// Moves a partition that has caught up or fallen behind to its leader's other fetcher.
+    #[cold]
+    fn switch_fetcher(
+        &mut self,
+        cx: &Context,
+        network: &mut Network,
+        deadlines: &mut Deadlines<Timer>,
+        id: PartitionId,
+        from: FetcherId,
+    ) {
+        let other = FetcherId { is_catching_up: !from.is_catching_up, ..from };
+        self.stop(id);
+        self.assign(cx, network, deadlines, id, other);
+
+        if self.fetchers.get_mut(&from).is_some_and(|fetcher| fetcher.trimmed.remove(&id)) {
+            self.fetchers.entry(other).or_default().trimmed.insert(id);
+        }
     }
 
     /// Stops fetching a partition that has no leader, is led by this broker, or was removed.
     pub(super) fn stop(&mut self, id: PartitionId) {
-        if let Some(leader) = self.by_partition.remove(&id)
-            && let Some(fetcher) = self.fetchers.get_mut(&leader)
+        if let Some(from) = self.by_partition.remove(&id)
+            && let Some(fetcher) = self.fetchers.get_mut(&from)
         {
             fetcher.partitions.remove(&id);
             // The next fetch examines the partition, and so removes it from the session.
@@ -181,17 +241,32 @@ impl Followers {
         }
     }
 
-    /// Rechecks a leader's throttled partitions, because their throttle may have changed.
-    pub(super) fn wake(
-        &mut self,
-        cx: &Context,
-        deadlines: &mut Deadlines<Timer>,
-        leader: BrokerId,
-    ) {
-        if let Some(fetcher) = self.fetchers.get_mut(&leader) {
+    /// Rechecks a throttled partition, because its throttle may have changed.
+    pub(super) fn wake(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>, id: PartitionId) {
+        if let Some(&from) = self.by_partition.get(&id)
+            && let Some(fetcher) = self.fetchers.get_mut(&from)
+        {
             let deadline = cx.now.mono.plus_ms(SOON_MS);
-            deadlines.reset(&mut fetcher.wake_at, Some(deadline), Timer::Follow(leader));
+            deadlines.reset(&mut fetcher.wake_at, Some(deadline), Timer::Follow(from));
         }
+    }
+
+    /// Ends a fetcher once it has had no partitions for [`UNUSED_MS`].
+    fn end_unused(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        deadlines: &mut Deadlines<Timer>,
+        from: FetcherId,
+    ) {
+        let Some(fetcher) = self.fetchers.get_mut(&from) else { return };
+        let ends_at = *fetcher.ends_at.get_or_insert(cx.now.mono.plus_ms(UNUSED_MS));
+        if ends_at > cx.now.mono {
+            return deadlines.reset(&mut fetcher.wake_at, Some(ends_at), Timer::Follow(from));
+        }
+
+        self.fetchers.remove(&from);
+        network.close_channel(cx, from.channel());
     }
 
     /// Resets a fetcher whose connection was lost. Fetching resumes after the reconnect.
@@ -199,15 +274,15 @@ impl Followers {
         &mut self,
         cx: &mut Context,
         network: &mut Network,
-        leader: BrokerId,
+        from: FetcherId,
     ) {
-        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
+        let Some(fetcher) = self.fetchers.get_mut(&from) else { return };
         fetcher.is_requesting = false;
         fetcher.session = ClientSession::default();
 
         if fetcher.partitions.is_empty() && fetcher.appending == 0 {
-            self.fetchers.remove(&leader);
-            network.close_channel(cx, Channel::Leader(leader));
+            self.fetchers.remove(&from);
+            network.close_channel(cx, from.channel());
         }
     }
 }
@@ -216,31 +291,32 @@ impl Replicas {
     /// Starts fetching once this broker is unfenced. Before that, another process may hold the
     /// broker id, and a fetch would be attributed to it.
     pub(super) fn begin_following(&mut self, cx: &mut Context, network: &mut Network) {
-        for leader in self.followers.fetchers.keys().copied().collect::<Vec<_>>() {
-            self.follow(cx, network, leader);
+        for from in self.followers.fetchers.keys().copied().collect::<Vec<_>>() {
+            self.follow(cx, network, from);
         }
     }
 
     /// Sends the next request to a leader, unless a request or an append is in flight.
-    pub(crate) fn follow(&mut self, cx: &mut Context, network: &mut Network, leader: BrokerId) {
+    pub(crate) fn follow(&mut self, cx: &mut Context, network: &mut Network, from: FetcherId) {
         if !cx.is_serving() {
             return;
         }
-        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
-        let channel = Channel::Leader(leader);
+        let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };
+        let channel = from.channel();
         let is_free = !fetcher.is_requesting && fetcher.appending == 0;
-        if !is_free || !network.peers().is_ready(channel) {
+        if !is_free {
             return;
         }
+        // A channel that is not ready calls this again when it is.
+        let Some(size) = network.peers().fetch_size(cx, channel) else { return };
 
         if fetcher.partitions.is_empty() {
-            self.followers.fetchers.remove(&leader);
-            return network.close_channel(cx, channel);
+            return self.followers.end_unused(cx, network, &mut self.deadlines, from);
         }
         if cx.health.condition != NodeCondition::Healthy {
             // A fetch would make the leader add this replica to the ISR that it is leaving.
             let later = cx.now.mono.plus_ms(SICK_CHECK_MS);
-            return self.deadlines.reset(&mut fetcher.wake_at, Some(later), Timer::Follow(leader));
+            return self.deadlines.reset(&mut fetcher.wake_at, Some(later), Timer::Follow(from));
         }
 
         if fetcher.session.needs_full_fetch() || self.reports.has_unwritable() {
@@ -297,14 +373,17 @@ impl Replicas {
             fetcher.trimmed.retain(|id| {
                 fetcher.partitions.contains_key(id) && !fetcher.requested.contains_key(id)
             });
-            fetcher.fetch(cx, network, &self.partitions, channel, wake_at)
+            if size.has_grown() {
+                fetcher.enlarge(cx, &self.partitions, &self.throttles, from, size);
+            }
+            fetcher.fetch(cx, network, &self.partitions, channel, size, wake_at)
         } else {
-            seek(cx, network, leader, &seeking)
+            seek(cx, network, from, &seeking)
         };
         fetcher.is_requesting = has_requested;
         fetcher.is_outdated = false;
         if !has_requested {
-            self.deadlines.reset(&mut fetcher.wake_at, wake_at, Timer::Follow(leader));
+            self.deadlines.reset(&mut fetcher.wake_at, wake_at, Timer::Follow(from));
         }
     }
 
@@ -313,17 +392,17 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         network: &mut Network,
-        leader: BrokerId,
+        from: FetcherId,
     ) {
-        if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
+        if let Some(fetcher) = self.followers.fetchers.get_mut(&from) {
             fetcher.wake_at = None;
             if std::mem::take(&mut fetcher.is_outdated) && fetcher.is_requesting {
-                // Closing the connection is the only way to cancel a parked fetch.
-                network.reset_channel(cx, Channel::Leader(leader));
-                network.set_channel_deadline(Channel::Leader(leader), Some(cx.now.mono));
+                // A further request makes a Millrace leader respond to the parked fetch at once.
+                let timeout_ms = cx.setup.replicas.timeout_ms;
+                network.call(cx, from.channel(), &greeting(), INTERRUPTION, timeout_ms);
             }
         }
-        self.follow(cx, network, leader);
+        self.follow(cx, network, from);
     }
 
     /// Applies a leader's `Fetch` or `ListOffsets` response, and sends the next request if it can.
@@ -331,60 +410,64 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         network: &mut Network,
-        leader: BrokerId,
+        from: FetcherId,
         sent: InFlightRequest,
         frame: &Bytes,
     ) {
-        if let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
+        if sent.number == INTERRUPTION {
+            return;
+        }
+        if let Some(fetcher) = self.followers.fetchers.get_mut(&from) {
             fetcher.is_requesting = false;
         }
         if sent.key == ApiKey::ListOffsets {
-            self.on_offsets_listed(cx, network, leader, sent, frame);
-            return self.follow(cx, network, leader);
+            self.on_offsets_listed(cx, network, from, sent, frame);
+            return self.follow(cx, network, from);
         }
 
         let spare = std::mem::take(&mut self.followers.spare);
         let version = sent.version.max(TOPIC_IDS_FROM);
         let Ok(mut response) = ReplicaResponse::read_into(spare, frame, version) else {
-            return network.reset_channel(cx, Channel::Leader(leader));
+            return network.reset_channel(cx, from.channel());
         };
 
-        let session = self.followers.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.session);
+        let session = self.followers.fetchers.get_mut(&from).map(|fetcher| &mut fetcher.session);
         if session
             .is_some_and(|session| !session.on_response(response.error_code, response.session_id))
         {
             // The leader has lost the session, so the next fetch lists all partitions.
-            return self.follow(cx, network, leader);
+            return self.follow(cx, network, from);
         }
         if response.error_code != 0 {
-            return network.reset_channel(cx, Channel::Leader(leader));
+            return network.reset_channel(cx, from.channel());
         }
 
         let is_refused = response.partitions.iter().any(|data| data.error_code != 0);
-        // The appends find their leader through this entry, so it stays while any is in flight.
-        let key = self.followers.requests.insert(leader);
+        // The appends find their fetcher through this entry, so it stays while any is in flight.
+        let key = self.followers.requests.insert(from);
         for data in response.partitions.drain(..) {
             let id = PartitionId { topic: data.topic_id, index: data.index };
-            self.apply_fetched_partition(cx, key, leader, id, &data);
+            self.apply_fetched_partition(cx, network, key, from, id, &data);
         }
         self.followers.spare = response.partitions;
 
-        if is_refused && let Some(fetcher) = self.followers.fetchers.get_mut(&leader) {
+        if is_refused && let Some(fetcher) = self.followers.fetchers.get_mut(&from) {
             fetcher.backoff_ms = fetcher.backoff_ms.saturating_mul(2);
         }
-        let appending = self.followers.fetchers.get(&leader).map_or(0, |fetcher| fetcher.appending);
+        let appending = self.followers.fetchers.get(&from).map_or(0, |fetcher| fetcher.appending);
         if appending == 0 {
             self.followers.requests.remove(key);
         }
-        self.follow(cx, network, leader);
+        self.follow(cx, network, from);
     }
 
     /// Applies one partition of a fetch response. `key` identifies the response in its appends.
     fn apply_fetched_partition(
         &mut self,
         cx: &mut Context,
+        network: &mut Network,
         key: Key,
-        leader: BrokerId,
+        from: FetcherId,
         id: PartitionId,
         data: &ReplicaData,
     ) {
@@ -395,7 +478,7 @@ impl Replicas {
         // The partition may have been deleted since the request was sent.
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let end = partition.log.log_end_offset();
-        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+        let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };
         // The partition's leader may have changed since the request was sent.
         let Some(state) = fetcher.partitions.get_mut(&id) else { return };
         fetcher.active.push(id);
@@ -476,11 +559,16 @@ impl Replicas {
             }
         }
 
+        let is_catching_up = partition.log.log_end_offset().0 < data.high_watermark;
+        if is_catching_up != from.is_catching_up && *state == State::Fetching {
+            self.followers.switch_fetcher(cx, network, &mut self.deadlines, id, from);
+        }
+
         self.partitions.touch_id(id);
         self.advance_replica(cx, id);
         self.follow_log_start(cx, id, data.log_start_offset);
         if is_rejected {
-            self.on_fetch_rejected(cx, leader, id);
+            self.on_fetch_rejected(cx, from.leader, id);
         }
     }
 
@@ -551,12 +639,12 @@ impl Replicas {
     /// Handles the successful or failed append of a replicated batch.
     pub(crate) fn on_replicated(&mut self, cx: &mut Context, network: &mut Network, key: Key) {
         // The appends of the tier have no request.
-        let Some(&leader) = self.followers.requests.get(key) else { return };
-        let Some(fetcher) = self.followers.fetchers.get_mut(&leader) else { return };
+        let Some(&from) = self.followers.requests.get(key) else { return };
+        let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };
         fetcher.appending = fetcher.appending.saturating_sub(1);
         if fetcher.appending == 0 {
             self.followers.requests.remove(key);
-            self.follow(cx, network, leader);
+            self.follow(cx, network, from);
         }
     }
 
@@ -565,12 +653,12 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         network: &mut Network,
-        leader: BrokerId,
+        from: FetcherId,
         sent: InFlightRequest,
         frame: &Bytes,
     ) {
         let Ok((_, response)) = read_response::<ListOffsetsRequest>(frame, sent.version) else {
-            return network.reset_channel(cx, Channel::Leader(leader));
+            return network.reset_channel(cx, from.channel());
         };
         for topic in response.topics {
             let Some(topic_id) = cx.image.topic(&topic.name).map(|topic| topic.id) else {
@@ -579,8 +667,7 @@ impl Replicas {
             for listed in topic.partitions {
                 let id = PartitionId { topic: topic_id, index: listed.partition_index };
                 let Some(partition) = self.partitions.get_mut(id) else { continue };
-                let followed =
-                    self.followers.state_mut(id).filter(|(current, _)| *current == leader);
+                let followed = self.followers.state_mut(id).filter(|(current, _)| *current == from);
                 let Some((_, state @ (State::Seeking(_) | State::Trimming))) = followed else {
                     continue;
                 };
@@ -596,7 +683,7 @@ impl Replicas {
                     // After a restart, only a fetch can bring the high watermark up to that start.
                     if partition.is_at_headroom()
                         && offset > partition.log.log_start_offset()
-                        && let Some(fetcher) = self.followers.fetchers.get_mut(&leader)
+                        && let Some(fetcher) = self.followers.fetchers.get_mut(&from)
                     {
                         fetcher.trimmed.insert(id);
                     }
@@ -640,16 +727,38 @@ impl Replicas {
             self.wake_partition(cx, id);
         }
         self.take_role(cx, network, id);
-        if let Some((leader, state)) = self.followers.state_mut(id)
+        if let Some((from, state)) = self.followers.state_mut(id)
             && *state == State::Truncating
         {
             *state = State::Fetching;
-            self.follow(cx, network, leader);
+            self.follow(cx, network, from);
         }
     }
 }
 
 impl Fetcher {
+    /// Raises the limits of the active partitions to what the link to a distant leader needs.
+    fn enlarge(
+        &mut self,
+        cx: &Context,
+        partitions: &Partitions,
+        throttles: &Throttles,
+        from: FetcherId,
+        size: FetchSize,
+    ) {
+        // The records that an in-sync replica lacks are cached, so an unused limit costs nothing.
+        let lagging_count = if from.is_catching_up { self.requested.len() } else { 1 };
+        for id in &self.active {
+            if let Some(position) = self.requested.get_mut(id)
+                && let Some(Partition { topic, replica: Some(replica), .. }) = partitions.get(*id)
+            {
+                let at_leader = ThrottledSides::of(&cx.image, topic, id.index, from.leader);
+                let size = size.limit_growth(throttles.burst_bytes(replica, at_leader));
+                position.partition_max_bytes = size.partition_bytes(lagging_count);
+            }
+        }
+    }
+
     /// Sends a fetch and returns true on success. The fetch waits no longer than `until`, when
     /// other partitions become due.
     fn fetch(
@@ -658,6 +767,7 @@ impl Fetcher {
         network: &mut Network,
         partitions: &Partitions,
         channel: Channel,
+        size: FetchSize,
         until: Option<Mono>,
     ) -> bool {
         if self.requested.is_empty() {
@@ -685,7 +795,7 @@ impl Fetcher {
         request.replica_state = ReplicaState { replica_id, replica_epoch: cx.broker_epoch() };
         request.max_wait_ms = limits.wait_ms_max.min(wait_ms.unwrap_or(i32::MAX));
         request.min_bytes = limits.bytes_min;
-        request.max_bytes = network.peers().fetch_bytes_max(cx);
+        request.max_bytes = size.response_bytes;
 
         let timeout_ms = limits.timeout_ms + u64::try_from(request.max_wait_ms).unwrap_or(0);
         network.call(cx, channel, request, 0, timeout_ms)
@@ -782,7 +892,7 @@ pub(crate) fn valid_batches(records: &Bytes) -> impl Iterator<Item = ValidatedBa
 fn seek(
     cx: &mut Context,
     network: &mut Network,
-    leader: BrokerId,
+    from: FetcherId,
     ids: &[(PartitionId, OffsetSpec)],
 ) -> bool {
     let mut topics = Vec::new();
@@ -805,5 +915,5 @@ fn seek(
         topics,
         ..ListOffsetsRequest::default()
     };
-    network.call(cx, Channel::Leader(leader), &request, 0, cx.setup.replicas.timeout_ms)
+    network.call(cx, from.channel(), &request, 0, cx.setup.replicas.timeout_ms)
 }

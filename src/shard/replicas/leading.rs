@@ -297,7 +297,7 @@ impl Replicas {
         } else if matches!(replica.role, Role::Following { epoch, .. } if epoch == metadata.leader_epoch)
         {
             if was_throttled.as_follower {
-                self.followers.wake(cx, &mut self.deadlines, leader);
+                self.followers.wake(cx, &mut self.deadlines, id);
             }
             return;
         } else {

@@ -115,6 +115,17 @@ impl Throttles {
         self.delay_ms(cx, if is_automatic { Side::Balancer } else { Side::Follower })
     }
 
+    /// Returns the size to which a follower's fetches may grow without exceeding a throttle for long.
+    pub(super) fn burst_bytes(&self, replica: &Replica, at_leader: ThrottledSides) -> u64 {
+        let side = if replica.backlog.is_some() { Side::Balancer } else { Side::Follower };
+        match self.rate(side) {
+            Some(rate) if replica.throttled_sides.as_follower => rate / 2,
+            // The leader's rate may be a static setting, which this broker cannot know.
+            _ if at_leader.as_leader => 0,
+            _ => u64::MAX,
+        }
+    }
+
     /// Charges a throttled follower for a response, after which its log ends at `end`.
     #[cold]
     pub(super) fn charge_received(

@@ -12,7 +12,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 use tappers::Tun;
 
 pub(crate) use self::router::Link;
@@ -131,6 +131,16 @@ impl Host {
         }
         command.arg(program);
         command
+    }
+
+    /// Runs `action` in this host's network namespace, in which its sockets stay.
+    pub(crate) fn within<T: Send>(&self, action: impl FnOnce() -> T + Send) -> T {
+        let [(_, namespace), ..] = &self.namespaces;
+        let enter_and_run = || {
+            setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
+            action()
+        };
+        std::thread::scope(|scope| scope.spawn(enter_and_run).join().unwrap())
     }
 
     /// Starts a broker on the standard ports of this host.

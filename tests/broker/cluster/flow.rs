@@ -1,0 +1,67 @@
+//! Replication between two nodes neither runs far ahead of a follower nor waits for a long poll.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use millrace_engine::ProducerStamp;
+use millrace_net::header::request_frame;
+use millrace_net::messages::create_partitions::{
+    CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use millrace_net::messages::produce::ProduceRequest;
+
+use crate::support::replicas::{self, TOPIC};
+use crate::support::{
+    Broker, Link, MILLRACE, Network, PRODUCE_VERSION, batch, produce_request, with_settings,
+};
+
+#[test]
+fn leader_stays_a_few_seconds_ahead_of_a_slow_follower() {
+    let Some(network) = Network::create(2, Link::with_delay(Duration::ZERO)) else { return };
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let leader = network.hosts[0].start_broker(MILLRACE, directories[0].path(), &[]);
+    let join = ["--join", &leader.address.to_string()];
+    let _follower = network.hosts[1].start_broker(MILLRACE, directories[1].path(), &join);
+    replicas::create(leader.address, &[1, 2]);
+
+    let thin = Link { delay: Duration::from_millis(5), bytes_per_second: 1_000_000 };
+    network.set_link(&network.hosts[0], &network.hosts[1], thin);
+    let request = produce_request(TOPIC, 0, batch(ProducerStamp::default(), [vec![7; 500_000]]));
+    let frames = request_frame(&request, PRODUCE_VERSION, 0, None).repeat(60);
+
+    let mut connection = leader.connect();
+    let mut stream = connection.socket().try_clone().unwrap();
+    std::thread::spawn(move || stream.write_all(&frames));
+    for _ in 0..4 {
+        connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
+    }
+
+    let accepted = leader.metric("millrace_bytes_in_total");
+    assert!(accepted < 15_000_000, "the leader has accepted {accepted} bytes");
+}
+
+#[test]
+fn follower_ends_its_long_poll_for_a_further_partition() {
+    let settings = [
+        "replica.fetch.wait.max.ms=600000",
+        "replica.lag.time.max.ms=1200000",
+        "replica.socket.timeout.ms=600000",
+        "millrace.shards=1",
+    ];
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let leader = Broker::start(directories[0].path(), &with_settings(&[], &settings));
+    let join = ["--join", &leader.address.to_string()];
+    let _follower = Broker::start(directories[1].path(), &with_settings(&join, &settings));
+
+    let records = batch(ProducerStamp::default(), ["record"]);
+    replicas::create(leader.address, &[1, 2]);
+    replicas::produce(leader.address, &records);
+
+    let assignments = Some(vec![CreatePartitionsAssignment { broker_ids: vec![1, 2] }]);
+    let topics = vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 2, assignments }];
+    let mut connection = leader.connect();
+    let request = CreatePartitionsRequest { topics, timeout_ms: 30_000, validate_only: false };
+    assert_eq!(connection.request(&request, 2).unwrap().results[0].error_code, 0);
+
+    connection.append_with_retries(TOPIC, 1, &records);
+}

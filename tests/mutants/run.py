@@ -22,6 +22,7 @@ import cli
 import cluster
 import group_types
 import inputs
+import links
 import mirrors
 import moves
 import operations
@@ -52,6 +53,7 @@ MUTANTS += group_types.MUTANTS
 MUTANTS += tier.MUTANTS
 MUTANTS += moves.MUTANTS
 MUTANTS += mirrors.MUTANTS
+MUTANTS += links.MUTANTS
 MUTANTS += resumption.MUTANTS
 
 

@@ -20,6 +20,7 @@ mod disks;
 pub mod exhaustion;
 mod faults;
 pub mod gaps;
+pub mod links;
 pub mod mirror;
 mod network;
 mod node;

@@ -11,6 +11,7 @@ mod disk_space;
 mod forecast;
 mod full_disk;
 mod gaps;
+mod links;
 mod log_dirs;
 mod merging;
 mod moves;

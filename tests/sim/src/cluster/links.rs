@@ -1,0 +1,165 @@
+//! Scenarios for the connections between nodes: short outages, thin links and long round trips.
+//!
+//! Four nodes run with the default timeouts. The first is only a broker, and the others vote.
+
+use millrace_engine::{BatchBuilder, BatchSpec};
+use millrace_net::messages::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+
+use super::node::id_of;
+use super::script::Script;
+use super::terms::{Control, Parameters, Scenario};
+use super::{Cluster, MS, SECOND};
+
+const NODES: usize = 4;
+const OBSERVER: usize = 0;
+const TOPIC: &str = "large";
+const THIN_BYTES_PER_SECOND: usize = 20_000;
+
+fn new_cluster(seed: u64) -> Cluster {
+    let terms = Parameters {
+        control: Control::Configured,
+        has_moves: false,
+        ..Parameters::scripted(seed, NODES, Scenario::Mixed)
+    };
+    let mut cluster = Cluster::new(terms, false);
+    for node in &mut cluster.nodes {
+        node.has_default_timeouts = true;
+        node.overrides = vec![("millrace.stall.timeout.ms", "7000".to_owned())];
+        node.adjust_setup = |setup| setup.replicas.timeout_ms = 3_000;
+    }
+    cluster
+}
+
+/// Returns a healthy cluster and a broker that is not its controller. It votes if the seed is odd.
+fn cluster_and_victim(seed: u64) -> Result<(Cluster, usize), String> {
+    let mut cluster = new_cluster(seed);
+    cluster.await_health()?;
+
+    let follower = if cluster.quorum_leader() == Some(1) { 2 } else { 1 };
+    Ok((cluster, if seed.is_multiple_of(2) { OBSERVER } else { follower }))
+}
+
+fn others(node: usize) -> impl Iterator<Item = usize> {
+    (0..NODES).filter(move |other| *other != node)
+}
+
+fn set_round_trip(cluster: &mut Cluster, node: usize, round_trip: u64) {
+    for other in others(node) {
+        cluster.network.set_delay(cluster.now, node, other, round_trip / 2);
+        cluster.network.set_delay(cluster.now, other, node, round_trip / 2);
+    }
+}
+
+fn limit_downloads(cluster: &mut Cluster, node: usize) {
+    for other in others(node) {
+        cluster.network.set_bandwidth(other, node, THIN_BYTES_PER_SECOND);
+    }
+}
+
+fn until(
+    cluster: &mut Cluster,
+    goal: &str,
+    is_reached: impl Fn(&Cluster) -> bool,
+) -> Result<(), String> {
+    let deadline = cluster.now + 90 * SECOND;
+    while !is_reached(cluster) {
+        if cluster.now > deadline {
+            return Err(format!("it is never true that {goal}"));
+        }
+        cluster.pause(100)?;
+    }
+    Ok(())
+}
+
+fn topic_on(name: String, nodes: &[usize]) -> CreatableTopic {
+    let broker_ids = nodes.iter().map(|node| id_of(*node).0).collect();
+    CreatableTopic {
+        name,
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
+        configs: Vec::new(),
+    }
+}
+
+/// Cuts a distant broker off for less than its session, several times. It must not be fenced.
+pub fn short_outages(seed: u64) -> Result<(), String> {
+    let (mut cluster, victim) = cluster_and_victim(seed)?;
+    set_round_trip(&mut cluster, victim, 600 * MS);
+
+    for _ in 0..4 {
+        let end = cluster.now + 6 * SECOND;
+        for other in others(victim) {
+            cluster.network.partition(victim, other, end);
+            cluster.network.partition(other, victim, end);
+        }
+
+        let next = end + 4 * SECOND + cluster.rng.below(3 * SECOND);
+        while cluster.now < next {
+            cluster.pause(20)?;
+            if cluster.image().broker(id_of(victim)).is_none_or(|broker| broker.fenced) {
+                return Err(format!("node {} is fenced at {} ns", id_of(victim), cluster.now));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Sends a follower a batch that takes much longer than the timeout of its fetch.
+pub fn records_on_thin_link(seed: u64) -> Result<(), String> {
+    let (mut cluster, victim) = cluster_and_victim(seed)?;
+    let leader = usize::from(victim == 0);
+    let topics = vec![topic_on(TOPIC.to_owned(), &[leader, victim])];
+    cluster.call_node(leader, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
+    cluster.run(SECOND)?;
+    limit_downloads(&mut cluster, victim);
+
+    let mut batch = BatchBuilder::new(BatchSpec::default());
+    batch.append(1, None, Some(&vec![7; 10 * THIN_BYTES_PER_SECOND]), &[]);
+    let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
+    let topic_data =
+        vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
+    let request = ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 5_000, topic_data };
+    cluster.call_node(leader, &request, 9)?;
+
+    until(&mut cluster, "the follower has the batch", |cluster| {
+        cluster.nodes[victim].logs_of(TOPIC).any(|(_, log)| log.size_bytes() > 0)
+    })
+}
+
+/// Sends a node metadata that takes much longer than the timeouts of Raft and of an observer.
+pub fn metadata_on_thin_link(seed: u64) -> Result<(), String> {
+    let (mut cluster, victim) = cluster_and_victim(seed)?;
+    limit_downloads(&mut cluster, victim);
+
+    let other = usize::from(victim == 0);
+    let replicas: Vec<_> = (0..3_000).map(|partition| format!("{partition}:1")).collect();
+    let config = CreatableTopicConfig {
+        name: "leader.replication.throttled.replicas".to_owned(),
+        value: Some(replicas.join(",")),
+    };
+    let topics = (0..10).map(|number| CreatableTopic {
+        configs: vec![config.clone()],
+        ..topic_on(format!("{TOPIC}{number}"), &[other])
+    });
+    let request = CreateTopicsRequest { topics: topics.collect(), ..Default::default() };
+    cluster.call_node(other, &request, 4)?;
+
+    let last = format!("{TOPIC}9");
+    until(&mut cluster, "the node has the topics", |cluster| {
+        cluster.nodes[victim].image().is_some_and(|image| image.topic(&last).is_some())
+    })
+}
+
+/// Starts a broker whose round trip is longer than its first setup timeout.
+pub fn slow_setup(seed: u64) -> Result<(), String> {
+    let mut cluster = new_cluster(seed);
+    set_round_trip(&mut cluster, OBSERVER, 3_200 * MS);
+
+    until(&mut cluster, "the broker has metadata", |cluster| {
+        cluster.nodes[OBSERVER].image().is_some_and(|image| image.offset() > 0)
+    })
+}

@@ -1,0 +1,29 @@
+//! The connections between nodes survive short outages, thin links and long round trips.
+
+use millrace_sim::cluster::links;
+
+fn check(scenario: fn(u64) -> Result<(), String>) {
+    for seed in 0..2 {
+        assert_eq!(scenario(seed), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_outage_within_the_session_does_not_fence_a_broker() {
+    check(links::short_outages);
+}
+
+#[test]
+fn a_fetch_does_not_time_out_while_records_arrive() {
+    check(links::records_on_thin_link);
+}
+
+#[test]
+fn a_fetch_does_not_time_out_while_metadata_arrives() {
+    check(links::metadata_on_thin_link);
+}
+
+#[test]
+fn the_setup_timeout_grows_until_a_connection_succeeds() {
+    check(links::slow_setup);
+}

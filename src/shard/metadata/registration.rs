@@ -310,7 +310,7 @@ impl MetadataMut<'_> {
                         self.cx.setup.node_id
                     );
                 }
-                self.schedule_heartbeat(retry_ms);
+                self.schedule_heartbeat(retry_ms.min(STATE_POLL_MS));
             }
             ErrorCode::StaleBrokerEpoch => {
                 if member.phase != Phase::Leaving {

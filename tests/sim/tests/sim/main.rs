@@ -18,6 +18,7 @@ mod moves;
 mod placement;
 mod resumption;
 mod seeds;
+mod service;
 mod single_broker;
 mod stops;
 mod tier;

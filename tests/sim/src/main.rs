@@ -13,6 +13,7 @@
 //!   --mirror        one or three nodes that mirror another cluster and are promoted
 //!   --disaster      tiering, a mirror, transactions and groups under an operator's repairs
 //!   --balance       three nodes grow to five and lose one, with faults during the balancer's moves
+//!   --zones         nodes in three racks lose a whole rack, and then a node or a disk
 //!   --service       faults on all nodes at once, and backlogs on thin links
 //!   --boundaries    boundary values in every field of every request, and restarts
 //!   --bad-source    boundary values in the responses of a mirror's source
@@ -70,6 +71,7 @@ enum Kind {
     Mirror,
     Disaster,
     Balance,
+    Zones,
     Service,
     Boundaries,
     BadSource,
@@ -140,6 +142,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--mirror" => options.kind = Kind::Mirror,
             "--disaster" => options.kind = Kind::Disaster,
             "--balance" => options.kind = Kind::Balance,
+            "--zones" => options.kind = Kind::Zones,
             "--service" => options.kind = Kind::Service,
             "--boundaries" => options.kind = Kind::Boundaries,
             "--bad-source" => options.kind = Kind::BadSource,
@@ -151,7 +154,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             other => {
                 let flags = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
-                             --disaster --balance --bad-source --bad-store --service \
+                             --disaster --balance --zones --bad-source --bad-store --service \
                              --tell --all --plant";
                 return Err(format!("{other} is none of {flags}"));
             }
@@ -173,6 +176,7 @@ impl Options {
             Kind::Mirror => " --mirror",
             Kind::Disaster => " --disaster",
             Kind::Balance => " --balance",
+            Kind::Zones => " --zones",
             Kind::Service => " --service",
             Kind::Boundaries => " --boundaries",
             Kind::BadSource => " --bad-source",
@@ -246,6 +250,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Mirror => cluster::mirror::play(seed, report),
         Kind::Disaster => cluster::disaster::play(seed, options.cluster_plant, report).0,
         Kind::Balance => cluster::balance::play(seed, report),
+        Kind::Zones => cluster::balance::zones::play(seed, report),
         Kind::Service => cluster::service::play(seed, options.cluster_plant, report),
         Kind::Boundaries => cluster::boundaries::play(seed, options.cluster_plant, report).0,
         Kind::BadSource => cluster::mirror::boundaries::play(seed, report),

@@ -8,6 +8,8 @@
 //! - At most 1.2 times the necessary bytes move.
 //! - Then nothing moves, no mark or throttle remains, and all records are on all their replicas.
 
+pub mod zones;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -79,14 +81,7 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
         _ => Control::Joined,
     };
     let terms = Parameters { control, ..Parameters::scripted(seed, NODES, Scenario::Balance) };
-    let mut run = Run {
-        cluster: Cluster::new(terms, report.is_some()),
-        logs: BTreeMap::new(),
-        holders: BTreeMap::new(),
-        moved_bytes: 0,
-        lost_node: None,
-        had_full_disk: false,
-    };
+    let mut run = Run::new(terms, report.is_some());
 
     let violation = run.play().err();
     run.cluster.finish(violation, report)
@@ -120,6 +115,17 @@ impl Script for Run {
 }
 
 impl Run {
+    fn new(terms: Parameters, is_traced: bool) -> Self {
+        Self {
+            cluster: Cluster::new(terms, is_traced),
+            logs: BTreeMap::new(),
+            holders: BTreeMap::new(),
+            moved_bytes: 0,
+            lost_node: None,
+            had_full_disk: false,
+        }
+    }
+
     fn play(&mut self) -> Checked {
         self.begin()?;
         let necessary_bytes = self.grow()? + self.lose_node()?;

@@ -455,6 +455,12 @@ impl Node {
         }
     }
 
+    /// Takes a log directory offline until the next start.
+    pub(super) fn lose_dir(&mut self, dir: usize) {
+        self.shards[0].lose_dir(dir);
+        self.deadlines[0] = Some(Mono(0));
+    }
+
     pub(super) fn fill_disk(&mut self) {
         let disk_bytes_max = self.world.disk().used_bytes();
         self.world.set_faults(Faults { disk_bytes_max, ..Faults::none() });

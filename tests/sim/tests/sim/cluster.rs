@@ -200,3 +200,11 @@ fn a_smaller_isr_that_only_the_leader_knows_is_found() {
 fn an_isr_expansion_with_a_stale_broker_epoch_is_found() {
     assert_found(Plant::AnyBrokerEpoch, &["is in sync with"]);
 }
+
+#[test]
+fn cluster_with_three_racks_survives_the_loss_of_one() {
+    for seed in 0..3 {
+        let outcome = millrace_sim::cluster::balance::zones::play(seed, None);
+        assert_eq!(outcome.violation, None, "millrace-sim --zones --seeds 1 --start {seed}");
+    }
+}

@@ -20,6 +20,7 @@ from pathlib import Path
 
 import cli
 import cluster
+import flow
 import group_types
 import inputs
 import links
@@ -53,6 +54,7 @@ MUTANTS += group_types.MUTANTS
 MUTANTS += tier.MUTANTS
 MUTANTS += moves.MUTANTS
 MUTANTS += mirrors.MUTANTS
+MUTANTS += flow.MUTANTS
 MUTANTS += links.MUTANTS
 MUTANTS += resumption.MUTANTS
 

@@ -673,11 +673,11 @@ pub const BROKER: &[ConfigKey] = keys! {
     "replica.fetch.backoff.ms" Int Some("1000"), AtLeast(0), ReadOnly, Used,
         "Backoff of a follower after a failed fetch, in milliseconds.";
     "replica.fetch.max.bytes" Int Some("1048576"), AtLeast(0), ReadOnly, Used,
-        "Maximum number of bytes that a follower fetches per partition in one request.";
+        "Maximum number of bytes that a follower fetches per partition in one request. If this is not set, fetches from a distant leader grow beyond it.";
     "replica.fetch.min.bytes" Int Some("1"), Any, ReadOnly, Used,
         "Minimum number of bytes that a follower's fetch waits for.";
     "replica.fetch.response.max.bytes" Int Some("10485760"), AtLeast(0), ReadOnly, Used,
-        "Maximum size of the response to a follower's fetch, in bytes.";
+        "Maximum size of the response to a follower's fetch, in bytes. If this is not set, that of a distant leader may be five times as large.";
     "replica.fetch.wait.max.ms" Int Some("500"), Any, ReadOnly, Used,
         "Maximum wait of a follower's fetch, in milliseconds.";
     "replica.high.watermark.checkpoint.interval.ms" Long Some("5000"), Any, ReadOnly, Used,
@@ -843,7 +843,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "socket.request.max.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
         "Maximum size of a request, in bytes.";
     "socket.send.buffer.bytes" Int Some("102400"), Any, ReadOnly, Used,
-        "Socket send buffer size (SO_SNDBUF), in bytes. If this is -1 or not set, the broker requests 1 MiB.";
+        "Socket send buffer size (SO_SNDBUF), in bytes. If this is -1 or not set, the kernel chooses it.";
     "ssl.allow.dn.changes" Boolean Some("false"), Any, ReadOnly, Used,
         "Whether a reloaded certificate may have a different distinguished name.";
     "ssl.allow.san.changes" Boolean Some("false"), Any, ReadOnly, Used,

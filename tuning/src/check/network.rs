@@ -70,7 +70,7 @@ fn check_buffers(host: &Host, findings: &mut Vec<Finding>) {
     const SEND: Recommendation = Recommendation {
         name: "send buffers",
         recommended: "a maximum of at least 1 MiB",
-        reason: "a large fetch response then fits in one send instead of several",
+        reason: "it limits socket.send.buffer.bytes, if that is set",
         role: Role::Root,
     };
 

@@ -164,7 +164,7 @@ pub(crate) fn change_settings(
 }
 
 /// Warns of the new and the reset settings that can make brokers delete records.
-pub(crate) fn list_settings(
+fn list_settings(
     cluster: &Cluster,
     resource: &Resource,
     set: &[(String, String)],

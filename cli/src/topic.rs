@@ -458,9 +458,7 @@ impl Alter {
         }
         if !(self.set.is_empty() && self.unset.is_empty()) {
             let resource = Resource::topic(name);
-            // This warns if the change can delete records.
-            crate::irreversible::list_settings(&cluster, &resource, &self.set, &self.unset);
-            config::change(&mut cluster, &resource, &self.set, &self.unset)?;
+            crate::irreversible::change_settings(&mut cluster, &resource, &self.set, &self.unset)?;
             changed.extend(self.set.iter().map(|(key, value)| format!("{key}={value}")));
             changed.extend(self.unset.iter().map(|key| format!("the default {key}")));
         }

@@ -16,6 +16,8 @@ MUTANTS = [
     Mutant("fixed-fetch-size", "fetches do not grow with the round trip", f"{NETWORK}/fetch_size.rs",
            "if self.round_trip_ns <", "if @ || self.round_trip_ns <",
            test=("millrace", "responses_last_many_round_trips")),
+    Mutant("unpaced", "responses to a distant peer start with a burst", "engine/uring/src/sys/socket.rs",
+           "round_trip_us >= DISTANT_US", "!@ && round_trip_us >= DISTANT_US", test=("broker", "distant_client_is_paced")),
     Mutant("uninterrupted-poll", "a further partition waits for a parked fetch", FOLLOWING,
            "is_outdated = fetcher.is_requesting;", "is_outdated = fetcher.is_requesting && !@;",
            test=("broker", "follower_ends_its_long_poll")),

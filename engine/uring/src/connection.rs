@@ -24,9 +24,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Reads the addresses of a socket, which fails if the peer has already disconnected.
+    /// Prepares a socket and reads its addresses, which fails if the peer has already disconnected.
     pub(crate) fn new(fd: OwnedFd, listener: ListenerId) -> io::Result<Self> {
         let (peer, local) = sys::addresses(fd.as_fd())?;
+        sys::pace_if_distant(fd.as_fd());
         Ok(Self { fd, origin: Origin { listener, peer, local } })
     }
 }

@@ -28,7 +28,7 @@ pub use socket::{
     sendfile, socket_error,
 };
 pub(crate) use socket::{
-    addresses, flush_corked, limit_socket, receive_fill, set_cork, set_low_mark,
+    addresses, flush_corked, limit_socket, pace_if_distant, receive_fill, set_cork, set_low_mark,
 };
 pub use tls::probe_kernel_tls;
 pub(crate) use tls::{send_tls_record, set_tls_key};

@@ -65,3 +65,18 @@ fn follower_ends_its_long_poll_for_a_further_partition() {
 
     connection.append_with_retries(TOPIC, 1, &records);
 }
+
+#[test]
+fn connection_of_a_distant_client_is_paced() {
+    let link = Link::with_delay(Duration::from_millis(5));
+    let Some(network) = Network::create(1, link) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let broker = network.hosts[0].start_broker(MILLRACE, directory.path(), &[]);
+    let mut connection = broker.connect();
+    connection.metadata().unwrap();
+
+    // `ss` appends the maximum pacing rate to the current one only if it is set.
+    let output = network.hosts[0].command("ss").arg("-tin").output().unwrap();
+    let sockets = String::from_utf8(output.stdout).unwrap();
+    assert!(sockets.contains("bps/"), "{sockets}");
+}

@@ -162,6 +162,34 @@ fn set_option(fd: BorrowedFd<'_>, level: c_int, name: c_int, value: usize) -> io
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Returns the first `N` words of a socket option.
+fn option<const N: usize>(fd: BorrowedFd<'_>, level: c_int, name: c_int) -> io::Result<[u32; N]> {
+    let mut words = [0_u32; N];
+    let mut length = libc::socklen_t::try_from(size_of_val(&words)).expect("an option is small");
+    let value = words.as_mut_ptr().cast();
+    // SAFETY: the kernel writes at most `length` bytes to `words`, and both outlive the call.
+    let status = unsafe { libc::getsockopt(fd.as_raw_fd(), level, name, value, &raw mut length) };
+    if status == 0 { Ok(words) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Turns TCP's pacing on if the handshake of a new connection took long.
+///
+/// No acknowledgements arrive between two responses, so each would start with a whole congestion
+/// window at once. That overflows the queue of a slower link, and the losses keep the window small.
+pub(crate) fn pace_if_distant(fd: BorrowedFd<'_>) {
+    /// A nearer peer has a small window, which does not justify the kernel's timers.
+    const DISTANT_US: u32 = 2_000;
+    /// The number of words in `tcp_info` up to and including `tcpi_rtt`.
+    const WORDS: usize = 18;
+    const SO_MAX_PACING_RATE: c_int = 47;
+
+    let info = option::<WORDS>(fd, libc::IPPROTO_TCP, libc::TCP_INFO);
+    if info.is_ok_and(|[.., round_trip_us]| round_trip_us >= DISTANT_US) {
+        // Any maximum enables pacing. This one is 17 Gbit/s.
+        let _is_a_hint = set_option(fd, libc::SOL_SOCKET, SO_MAX_PACING_RATE, usize::MAX);
+    }
+}
+
 /// Fixes the size of the receive buffer of a connected socket.
 fn set_receive_buffer(fd: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
     // The kernel doubles the value (socket(7)).
@@ -175,14 +203,7 @@ fn resume_receive_autotuning(fd: BorrowedFd<'_>) -> io::Result<()> {
     const SO_BUF_LOCK: c_int = 72;
     const SOCK_SNDBUF_LOCK: u32 = 1;
 
-    let mut locks = 0_u32;
-    let mut length: libc::socklen_t = 4;
-    let value = (&raw mut locks).cast();
-    // SAFETY: the kernel writes at most `length` bytes to `locks`, and both outlive the call. If it
-    // lacks the option, the next call fails too.
-    unsafe {
-        libc::getsockopt(fd.as_raw_fd(), libc::SOL_SOCKET, SO_BUF_LOCK, value, &raw mut length)
-    };
+    let [locks] = option::<1>(fd, libc::SOL_SOCKET, SO_BUF_LOCK)?;
     set_option(fd, libc::SOL_SOCKET, SO_BUF_LOCK, (locks & SOCK_SNDBUF_LOCK) as usize)
 }
 

@@ -51,6 +51,9 @@ pub(super) struct Health {
     /// The number of stalls when this node last resigned. It resigns once for each, so that a quorum of
     /// sick voters keeps a leader.
     resigned_stalls: usize,
+    /// A node that could not resign when it stalled does not do so before this time. If it has since
+    /// won an election or reached the other voters, a shared fault has probably just ended.
+    resigns_from: Mono,
     applied: Vec<AppliedImages>,
 }
 
@@ -68,6 +71,7 @@ impl Health {
             is_needed: false,
             is_fenced: false,
             resigned_stalls: 0,
+            resigns_from: Mono(0),
             applied: vec![AppliedImages::default(); cx.setup.shards.into()],
         }
     }
@@ -135,7 +139,7 @@ impl MetadataMut<'_> {
 
         self.update_condition();
         self.skip_unresponsive_shards();
-        self.resign_if_stalled();
+        self.resign_if_stalled(timeout);
         self.report_health(timeout);
     }
 
@@ -221,16 +225,20 @@ impl MetadataMut<'_> {
         stalls.stalled_dirs() + stalls.stalled_shards() + usize::from(is_unreachable)
     }
 
+    /// Whether a stalled resource has yet to work again.
+    fn is_failing(&self) -> bool {
+        let stalls = &self.cx.health.stalls;
+        self.state.health.reachability.status().is_failing()
+            || stalls.dirs.iter().chain(&stalls.shards).any(|status| status.is_failing())
+    }
+
     /// Ends the hold-down of resources that work again, once a partition waits for this node.
     fn check_hold_down(&mut self) {
         let health = &self.state.health;
-        let stalls = &self.cx.health.stalls;
-        let is_failing = health.reachability.status().is_failing()
-            || stalls.dirs.iter().chain(&stalls.shards).any(|status| status.is_failing());
         // The image of a node whose metadata log was stalled may not show the handover yet.
         let is_kept = self.state.member.is_none() || health.is_relieved && !health.is_fenced;
 
-        if is_failing || self.stall_count() == 0 {
+        if self.is_failing() || self.stall_count() == 0 {
             self.state.health.is_needed = false;
         } else if !health.is_needed
             && let Some(partition) = waiting_partition(self.cx, is_kept)
@@ -285,8 +293,8 @@ impl MetadataMut<'_> {
     }
 
     /// Resigns as the quorum's leader if the other voters can elect one without this node.
-    fn resign_if_stalled(&mut self) {
-        let stalls = if self.state.health.is_sick() { self.stall_count() } else { 0 };
+    fn resign_if_stalled(&mut self, timeout: StallTimeout) {
+        let stalls = self.stall_count();
         // The node resigns once for each new stall, so that a quorum of sick voters keeps a leader.
         if stalls <= self.state.health.resigned_stalls {
             self.state.health.resigned_stalls = stalls;
@@ -299,7 +307,13 @@ impl MetadataMut<'_> {
             voter.id.0 != self.cx.setup.node_id
                 && self.state.probes.reaches(self.network, voter.id, voter.directory_id)
         });
-        if log.quorum().role() == RoleName::Leader && others.count() >= voters.majority() {
+        let can_resign =
+            log.quorum().role() == RoleName::Leader && others.count() >= voters.majority();
+
+        let now = self.cx.now.mono;
+        if !can_resign {
+            self.state.health.resigns_from = now.plus_ms(timeout.unresponsive_ms());
+        } else if self.is_failing() && now >= self.state.health.resigns_from {
             warn!(target: target::QUORUM, "resigning as the quorum's leader because of a stall");
             self.state.health.resigned_stalls = stalls;
             self.resign_quorum();

@@ -118,8 +118,8 @@ pub(super) struct Rebuilds {
     old_copies: BTreeMap<PartitionId, OldCopy>,
     /// The replicas that are being copied again.
     permits: BTreeMap<PartitionId, RebuildPermit>,
-    /// Since when each waiting replica has lacked the space for a second copy.
-    without_space: BTreeMap<PartitionId, Mono>,
+    /// The replicas without space for a second copy, with the end of their wait if that lies ahead.
+    without_space: BTreeMap<PartitionId, Option<Mono>>,
     /// The logs that may have lost their first segments.
     moved_starts: BTreeSet<PartitionId>,
 }
@@ -185,6 +185,24 @@ impl Rebuilds {
         }
     }
 
+    /// Records that a second copy does not fit. Returns true, and logs it once, if that has lasted.
+    fn has_waited_for_space(&mut self, cx: &Context, partition: &Partition) -> bool {
+        let now = cx.now.mono;
+        let deadline = self
+            .without_space
+            .entry(partition.id)
+            .or_insert_with(|| Some(now.plus_ms(SPACE_WAIT_MS)));
+        if deadline.take_if(|deadline| *deadline <= now).is_some() {
+            warn!(
+                target: target::REPLICATION,
+                partition = partition.name(),
+                bytes = partition.log.size_bytes(),
+                "this replica must be copied again, but its disk has no room for a second copy"
+            );
+        }
+        deadline.is_none()
+    }
+
     /// Obtains the disk's permit for a rebuild. Returns `None` if the rebuild must wait.
     fn admit(
         &mut self,
@@ -204,16 +222,7 @@ impl Rebuilds {
                 return None;
             }
             Err(RebuildRefusal::NoSpace) => {
-                let since = self.without_space.entry(id).or_insert_with(|| {
-                    warn!(
-                        target: target::REPLICATION,
-                        partition = partition.name(),
-                        bytes = partition.log.size_bytes(),
-                        "this replica must be copied again, but its disk has no room for a second copy"
-                    );
-                    cx.now.mono
-                });
-                if cx.now.mono < since.plus_ms(SPACE_WAIT_MS)
+                if !self.has_waited_for_space(cx, partition)
                     || !is_superseded(cx, partition, mismatch)
                 {
                     return None;

@@ -19,6 +19,7 @@ use crate::shard::context::{Context, NodeCondition};
 use crate::shard::metadata::registration::Phase;
 use crate::shard::metadata::witness::{REDIAL_MS, Witness};
 use crate::shard::metadata::{MetadataMessage, MetadataMut, Timer};
+use crate::shard::network::PeerEvent;
 
 /// The most images that are queued for a stalled shard. Then all shards wait for it.
 const QUEUED_IMAGES_MAX: u64 = 1_000;
@@ -141,6 +142,17 @@ impl MetadataMut<'_> {
         self.skip_unresponsive_shards();
         self.resign_if_stalled(timeout);
         self.report_health(timeout);
+    }
+
+    /// Handles an event of a witness's channel. A broker that responds again is reported at once.
+    pub(super) fn on_witness_event(&mut self, broker: BrokerId, event: &PeerEvent) {
+        let health = &mut self.state.health;
+        health.witness.on_event(self.cx, self.network, broker, event);
+
+        let has_responded = health.witness.responded_at(broker) == Some(self.cx.now.mono);
+        if has_responded && health.report.unreachable.contains(&broker) {
+            self.check_health_soon();
+        }
     }
 
     /// Passes the health report to the local controller, or sends a heartbeat if it has changed.

@@ -191,7 +191,7 @@ impl MetadataMut<'_> {
 
         match (channel, event) {
             (Channel::Witness(broker), event) => {
-                self.state.health.witness.on_event(self.cx, self.network, broker, &event);
+                self.on_witness_event(broker, &event);
             }
             (_, NeedsRoute) => {
                 let route = self.route_of(channel);

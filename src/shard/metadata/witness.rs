@@ -75,6 +75,11 @@ impl Witness {
         unreachable
     }
 
+    /// Returns when a broker last responded to a large check.
+    pub(super) fn responded_at(&self, broker: BrokerId) -> Option<Mono> {
+        self.targets.get(&broker).copied()
+    }
+
     /// Keeps a channel open to exactly the brokers for which this one is a witness.
     fn update_targets(&mut self, cx: &mut Context, network: &mut Network) {
         let own_id = BrokerId(cx.setup.node_id);

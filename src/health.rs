@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use millrace_engine::SpaceLevel;
 use millrace_io::Mono;
 use tracing::{error, info};
 
@@ -24,6 +25,15 @@ const ACTIVE_TIMEOUTS: u64 = 4;
 const RECOVERY_DOUBLINGS_MAX: u32 = 3;
 /// Earlier stalls are forgotten when a resource has worked for this many timeouts.
 const RELAPSE_TIMEOUTS: u64 = 40;
+
+/// Returns the longest interval between two measurements of a disk's free space, in ms.
+pub const fn space_interval_ms(level: SpaceLevel) -> u64 {
+    match level {
+        SpaceLevel::Ample | SpaceLevel::Low => 1_000,
+        // Producers are refused until a measurement shows that space was freed.
+        SpaceLevel::Full => 200,
+    }
+}
 
 /// `millrace.stall.timeout.ms`, and the intervals that follow from it.
 #[derive(Clone, Copy, Debug)]

@@ -19,12 +19,12 @@ use tracing::warn;
 
 use super::directories::{Directories, is_unmounted};
 use super::shard_cpu::CpuMeter;
-use crate::health::{Sample, StallDetector, StallTimeout, Stalls};
+use crate::health::{Sample, StallDetector, StallTimeout, Stalls, space_interval_ms};
 use crate::logging::target;
 use crate::setup::{LogDir, Setup};
 use crate::shard::{DiskSpace, Shard};
 
-/// The longest interval between two measurements.
+/// The interval between two checks if stalls are not detected.
 const MEASURE_MS: u64 = 1_000;
 /// The shortest interval between two measurements that a [`DiskBudget`] requests.
 const MEASURE_MS_MIN: u64 = 2;
@@ -55,7 +55,8 @@ impl SpaceMeter {
     fn run(&self, observations: &Weak<Observations>, shards: &[ShardMonitor]) {
         loop {
             thread::sleep(Duration::from_millis(MEASURE_MS_MIN));
-            let _ = self.requests.recv_timeout(Duration::from_millis(MEASURE_MS));
+            let interval_ms = space_interval_ms(self.budget.usage().level);
+            let _ = self.requests.recv_timeout(Duration::from_millis(interval_ms));
             let Some(observations) = observations.upgrade() else { return };
 
             let previous = self.budget.usage();

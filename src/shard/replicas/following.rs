@@ -251,6 +251,20 @@ impl Followers {
         }
     }
 
+    /// Ends the backoff of all partitions, because the disks are writable again.
+    pub(super) fn resume(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>) {
+        for (&from, fetcher) in &mut self.fetchers {
+            for (&id, state) in &mut fetcher.partitions {
+                if matches!(state, State::BackingOff(_) | State::Trimming) {
+                    *state = State::Fetching;
+                    fetcher.active.push(id);
+                    fetcher.is_outdated |= fetcher.is_requesting;
+                }
+            }
+            deadlines.reset(&mut fetcher.wake_at, Some(cx.now.mono), Timer::Follow(from));
+        }
+    }
+
     /// Ends a fetcher once it has had no partitions for [`UNUSED_MS`].
     fn end_unused(
         &mut self,

@@ -435,7 +435,12 @@ impl Replicas {
                 self.reports.request_full_check();
             }
             self.count_replicas(cx);
+
+            let had_unwritable = self.reports.has_unwritable();
             self.reports.send(cx, &self.partitions, &self.rebuilds, self.opener.has_new_disks());
+            if had_unwritable && !self.reports.has_unwritable() {
+                self.followers.resume(cx, &mut self.deadlines);
+            }
         } else {
             // A replica outside its ISR would have caused a full check.
             self.events.push_back(ReplicaEvent::OutOfSync(0));

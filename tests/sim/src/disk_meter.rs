@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
+use millrace::health::space_interval_ms;
 use millrace::shard::{DiskSpace, MessageBatch, Shard};
-use millrace_engine::DiskBudget;
+use millrace_engine::{DiskBudget, SpaceLevel};
 use millrace_world::World;
 
 use crate::plan::MS;
@@ -27,17 +28,22 @@ impl DiskMeter {
         Self { budget, requests, next_at: 0 }
     }
 
-    /// Measures the disk if that was requested or a second has passed.
+    /// Returns when a full disk is measured next. The server's thread then wakes all shards.
+    pub(crate) fn wake(&self) -> Option<u64> {
+        (self.budget.usage().level == SpaceLevel::Full).then_some(self.next_at)
+    }
+
+    /// Measures the disk if that was requested or is due.
     pub(crate) fn poll(&mut self, world: &mut World<MessageBatch>, shards: &mut [Shard]) {
         if self.requests.try_recv().is_err() && world.time() < self.next_at {
             return;
         }
-        self.next_at = world.time() + 1_000 * MS;
 
         world.disk_mut().collect_garbage();
         let bytes_total = world.disk_size();
         let bytes_usable = world.disk().capacity_bytes().saturating_sub(world.disk().used_bytes());
         self.budget.measure(|| Some((bytes_total, bytes_usable)));
+        self.next_at = world.time() + space_interval_ms(self.budget.usage().level) * MS;
 
         let space = DiskSpace { bytes_total, bytes_usable, is_read_only: false };
         for shard in shards {

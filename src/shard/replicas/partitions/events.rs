@@ -171,7 +171,10 @@ impl Replicas {
             LogEvent::Exhausted { action, error } => {
                 self.shortage.record(cx, format!("{}: {action}", partition.name()), error.errno);
             }
-            LogEvent::SpaceAvailable => self.partitions.set_health(cx, slot, Health::Working),
+            LogEvent::SpaceAvailable => {
+                self.partitions.set_health(cx, slot, Health::Working);
+                self.reports.check_soon(cx, &mut self.deadlines);
+            }
             LogEvent::Corrupt { segment, position, reason } => {
                 let id = partition.id;
                 // The next fetch reports the first offset that remains.

@@ -359,7 +359,11 @@ impl Node {
             return;
         }
         if let Some(meter) = &mut self.disk_meter {
+            let wake = meter.wake();
             meter.poll(&mut self.world, &mut self.shards);
+            if meter.wake() != wake {
+                self.deadlines.fill(Some(Mono(0)));
+            }
         }
     }
 

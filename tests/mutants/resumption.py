@@ -28,4 +28,7 @@ MUTANTS = [
            test=("sim", "group_listing_after_a_start")),
     Mutant("outdated-rehearsal", "a rehearsal keeps a replaced manifest", "tier/src/restore.rs",
            "|| current.is_shortened", "|| current.is_shortened || @", test=("sim", "rehearsal_continues_when")),
+    Mutant("slow-registration", "a restarted broker registers a heartbeat interval late",
+           "src/shard/metadata/registration.rs",
+           "retry_ms.min(STATE_POLL_MS)", "if @ { retry_ms } else { retry_ms.min(STATE_POLL_MS) }", ("--service",)),
 ]

@@ -64,8 +64,7 @@ struct Wait {
 
 struct Run {
     cluster: Cluster,
-    /// This is set while service is due.
-    wait: Option<Wait>,
+    wait: Wait,
 }
 
 /// Runs the simulation of one seed.
@@ -87,21 +86,10 @@ impl Script for Run {
     fn pause(&mut self, ms: u64) -> Checked {
         self.cluster.run(ms * MS)?;
 
-        let is_electing = self.is_electing();
-        let Some(wait) = &mut self.wait else { return Ok(()) };
-        if is_electing {
-            wait.in_elections += ms * MS;
+        if self.is_electing() {
+            self.wait.in_elections += ms * MS;
         } else {
-            wait.with_controller += ms * MS;
-        }
-
-        if wait.with_controller > SERVICE_NS || wait.in_elections > ELECTIONS_NS {
-            return Err(format!(
-                "there is no service after {} ms and {} ms of elections: {}",
-                wait.with_controller / MS,
-                wait.in_elections / MS,
-                controller::describe(self.cluster.image())
-            ));
+            self.wait.with_controller += ms * MS;
         }
         Ok(())
     }
@@ -137,7 +125,7 @@ impl Run {
             node.has_default_timeouts = true;
             node.overrides = vec![("offsets.topic.num.partitions", "1".to_owned())];
         }
-        Self { cluster, wait: None }
+        Self { cluster, wait: Wait::default() }
     }
 
     /// Forms the cluster, creates the topics and starts the clients.
@@ -161,9 +149,17 @@ impl Run {
 
     /// Requires writes, reads and an offset commit to succeed within [`SERVICE_NS`].
     fn expect_service(&mut self) -> Checked {
-        self.wait = Some(Wait::default());
+        self.wait = Wait::default();
         self.probe()?;
-        self.wait = None;
+
+        let Wait { with_controller, in_elections } = self.wait;
+        if with_controller > SERVICE_NS || in_elections > ELECTIONS_NS {
+            return Err(format!(
+                "there is no service for {} ms and {} ms of elections",
+                with_controller / MS,
+                in_elections / MS
+            ));
+        }
         Ok(())
     }
 

@@ -31,4 +31,7 @@ MUTANTS = [
     Mutant("slow-registration", "a restarted broker registers a heartbeat interval late",
            "src/shard/metadata/registration.rs",
            "retry_ms.min(STATE_POLL_MS)", "if @ { retry_ms } else { retry_ms.min(STATE_POLL_MS) }", ("--service",)),
+    Mutant("in-sync-after-backlog", "a new member of the ISR waits for the backlog of other partitions",
+           "src/shard/replicas/leading.rs", "self.followers.on_in_sync(cx, network, &mut self.deadlines, id);",
+           "if !@ { self.followers.on_in_sync(cx, network, &mut self.deadlines, id); }", ("--service",)),
 ]

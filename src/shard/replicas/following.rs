@@ -209,6 +209,22 @@ impl Followers {
         network.open_channel(cx, from.channel());
     }
 
+    /// Takes a member of the ISR from the fetcher that catches up. The leader has added it on that
+    /// fetcher's request, but the response may carry seconds of other partitions' backlog.
+    pub(super) fn on_in_sync(
+        &mut self,
+        cx: &Context,
+        network: &mut Network,
+        deadlines: &mut Deadlines<Timer>,
+        id: PartitionId,
+    ) {
+        if let Some((from, State::Fetching)) = self.state_mut(id)
+            && from.is_catching_up
+        {
+            self.switch_fetcher(cx, network, deadlines, id, from);
+        }
+    }
+
     /// Moves a partition that has caught up or fallen behind to its leader's other fetcher.
     #[cold]
     fn switch_fetcher(

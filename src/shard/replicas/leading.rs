@@ -296,6 +296,9 @@ impl Replicas {
             replica.role = Role::Waiting;
         } else if matches!(replica.role, Role::Following { epoch, .. } if epoch == metadata.leader_epoch)
         {
+            if metadata.isr.contains(&own_id) {
+                self.followers.on_in_sync(cx, network, &mut self.deadlines, id);
+            }
             if was_throttled.as_follower {
                 self.followers.wake(cx, &mut self.deadlines, id);
             }

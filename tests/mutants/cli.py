@@ -1,4 +1,4 @@
-"""Planted bugs in the commands that commit offsets or handle secrets."""
+"""Planted bugs in the commands that commit offsets, handle secrets or analyze topics."""
 
 from mutant import Mutant
 
@@ -15,4 +15,12 @@ MUTANTS = [
     Mutant("profile-elsewhere", "the default profile's password goes to another cluster", "cli/src/connection.rs",
            "|| self.bootstrap.is_some()", "|| !@ && self.bootstrap.is_some()",
            test=("broker", "a_profile_logs_in_only")),
+    Mutant("preset-wins", "a preset overrides --config", "cli/src/topic/preset.rs",
+           "given != name", "@ || given != name", test=("broker", "the_logs_preset_prints")),
+    Mutant("predicted-idempotent-merge", "the analysis merges idempotent batches", "cli/src/topic/analyze/model.rs",
+           "!batch.header.producer_id.is_some()", "(@ || !batch.header.producer_id.is_some())",
+           test=("broker", "analysis_shows_skew")),
+    Mutant("unbounded-senders", "a shard keeps every sampled sender", "src/shard/context/received.rs",
+           "self.samples.len() < SAMPLES_MAX", "(@ || self.samples.len() < SAMPLES_MAX)",
+           test=("millrace", "received_counts_are_exact")),
 ]

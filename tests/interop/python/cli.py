@@ -62,6 +62,7 @@ def partitions() -> None:
     run("topic alter t --replication-factor 2 --throttle 1GB --execute")
     until("partition elect t --leader 12", lambda it: it[0]["elected"])
     until("partition list t", lambda it: it[0]["leader"] == 12 and it[0]["size_bytes"] > 4e6)
+    until("topic analyze t --duration 0", lambda it: it["sampled_records"] == 4000)
     until("topic trim t --before -1 --execute", lambda it: it[0]["new_start_offset"] == 3999)
     assert run("consume t --group once")["offset"] == 3999
     run("group delete-offsets once --topic t")

@@ -95,7 +95,8 @@ async fn rename_strays(
         warn!(
             target: target::STORAGE,
             "{}: {from} is not a replica of this node, as after a move or a deletion; it is \
-             renamed to {to}, which you can delete if its records are not needed",
+             renamed to {to}, which you can delete if its records are not needed. The copy of a \
+             moved replica is deleted automatically once its partition is healthy",
             parent.display()
         );
         renames.push(io.rename(parent.join(from), parent.join(to)));

@@ -199,6 +199,8 @@ impl BalancerHost {
                 info!(target: target::CONTROLLER, "the balancer pauses because {pause}");
             } else if is_idle(&status) && !is_idle(&previous) {
                 info!(target: target::CONTROLLER, "the balancer has nothing to move");
+            } else if status.pause.is_none() && previous.pause.is_some() {
+                info!(target: target::CONTROLLER, "the balancer continues");
             }
         } else if let Some(reason) = status.reason.filter(|new| Some(*new) != previous.reason) {
             info!(

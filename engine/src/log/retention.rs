@@ -22,7 +22,7 @@ use crate::log::append::storage::Storage;
 use crate::log::roll::tip::Tip;
 use crate::log::snapshots::SnapshotRetry;
 use crate::log::{Log, Phase};
-use crate::segment::{DeletionMode, LazyFile, START_SUFFIX, Segment, file_name};
+use crate::segment::{DeletionMode, LOST_SUFFIX, LazyFile, START_SUFFIX, Segment, file_name};
 
 /// The maximum number of segments deleted per retention check. The next check continues.
 pub const RETENTION_SEGMENTS_MAX: usize = 1024;
@@ -279,6 +279,13 @@ impl Log {
         if self.is_swapping() {
             self.deletions.is_drop_waiting = true;
             return;
+        }
+
+        let first_kept = self.segments[count].base_offset;
+        let damaged: Vec<_> =
+            self.quarantined_segments().filter(|base| *base < first_kept).collect();
+        for base in damaged {
+            self.remove_quietly(self.spec.dir.join(file_name(base, LOST_SUFFIX)), ops);
         }
 
         for segment in self.segments.remove(..count) {

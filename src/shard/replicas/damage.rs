@@ -99,14 +99,17 @@ impl DamagedSegments {
         segment.repeats = segment.repeats.saturating_add(1);
     }
 
-    /// Makes the retries of a partition's segments due. Returns whether it has any.
-    pub(super) fn end_backoff(&mut self, now: Mono, id: PartitionId) -> bool {
-        let mut has_damage = false;
+    /// Ends the backoff of a replica's segments that had no source. Returns true if there are any.
+    pub(super) fn retry_unavailable(&mut self, now: Mono, id: PartitionId) -> bool {
+        let mut has_any = false;
         for (_, segment) in self.0.range_mut((id, Offset(0))..=(id, Offset(i64::MAX))) {
-            segment.retry_at = now;
-            has_damage = true;
+            if segment.last_attempt == Some(Attempt::NoSource) {
+                segment.retry_at = now;
+                segment.repeats = 0;
+                has_any = true;
+            }
         }
-        has_damage
+        has_any
     }
 
     pub(super) fn next_retry(&self) -> Option<Mono> {

@@ -224,9 +224,10 @@ impl ScrubberMut<'_> {
         }
     }
 
-    /// Retries a partition's repairs at once, because a replica with the records may have returned.
+    /// Retries a replica's repairs at once, because its ISR may have gained a source.
     pub(super) fn retry_repairs(&mut self, cx: &Context, id: PartitionId) {
-        if self.state.damaged.end_backoff(cx.now.mono, id) && self.state.job.is_none() {
+        let is_due = self.state.damaged.retry_unavailable(cx.now.mono, id);
+        if is_due && self.state.job.is_none() && cx.is_serving() {
             self.wake_in(cx, 0);
         }
     }

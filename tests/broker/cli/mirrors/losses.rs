@@ -174,3 +174,21 @@ fn deletions_list_what_they_remove() {
     warns(&broker, "topic alter t --set retention.ms=0", &["that is now up to 2 records"]);
     warns(&broker, "topic delete t", &["topic t loses up to 2 records"]);
 }
+
+#[test]
+fn a_single_node_keeps_a_read_only_tier_that_it_has_not_downloaded() {
+    let store = tempfile::tempdir().unwrap();
+    let broker = source_with_records(&format!(
+        "--set millrace.tier.url=file://{} --set remote.log.manager.task.interval.ms=100",
+        store.path().display()
+    ));
+    ok(&broker, "topic alter t --set remote.storage.enable=true --set local.retention.ms=1");
+    let segment = broker.data.path().join("t-0/00000000000000000000.log");
+    wait_until("only the tier has the records", || !segment.exists());
+    ok(&broker, "topic alter t --set remote.log.copy.disable=true --unset local.retention.ms");
+
+    let delete =
+        "topic alter t -s remote.storage.enable=false -s remote.log.delete.on.disable=true";
+    fails(&broker, delete, 1, "have 3 offsets only in the tier");
+    warns(&broker, &format!("{delete} -s remote.log.copy.disable=false"), &["loses the 3 offsets"]);
+}

@@ -33,6 +33,7 @@ import shares
 import storage
 import tier
 import transactions
+import zones
 from mutant import Mutant
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -53,6 +54,7 @@ MUTANTS += cli.MUTANTS
 MUTANTS += group_types.MUTANTS
 MUTANTS += tier.MUTANTS
 MUTANTS += moves.MUTANTS
+MUTANTS += zones.MUTANTS
 MUTANTS += mirrors.MUTANTS
 MUTANTS += flow.MUTANTS
 MUTANTS += links.MUTANTS

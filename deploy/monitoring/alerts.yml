@@ -277,3 +277,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a mirrored partition has been behind its source for {{ $value }} s"
           description: "A forced promotion would lose the missing records. Check the throttle and the network."
+      - alert: MillraceBalancerPaused
+        expr: millrace_balancer_paused_seconds > 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the balancer has been held up for more than an hour"
+          description: "The node's log names the cause. Run `millrace doctor`."

@@ -574,3 +574,16 @@ tests:
             exp_annotations:
               summary: "n1: a mirrored partition has been behind its source for 301 s"
               description: "A forced promotion would lose the missing records. Check the throttle and the network."
+  - interval: 1m
+    input_series:
+      - { series: 'millrace_balancer_paused_seconds{job="a",instance="n1"}', values: '3360+60x6 0x5' }
+    alert_rule_test:
+      - { alertname: MillraceBalancerPaused, eval_time: 4m, exp_alerts: [] }
+      - { alertname: MillraceBalancerPaused, eval_time: 7m, exp_alerts: [] }
+      - alertname: MillraceBalancerPaused
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: a, instance: n1 }
+            exp_annotations:
+              summary: "n1: the balancer has been held up for more than an hour"
+              description: "The node's log names the cause. Run `millrace doctor`."

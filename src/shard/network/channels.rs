@@ -351,7 +351,7 @@ impl Network {
         match link.stage {
             Stage::Backoff => self.report(channel, PeerEvent::NeedsRoute),
             Stage::Connecting => {
-                self.on_setup_timeout(cx, channel, "the connection attempt timed out")
+                self.on_setup_timeout(cx, channel, "the connection attempt timed out");
             }
             Stage::Greeting => {
                 self.on_setup_timeout(

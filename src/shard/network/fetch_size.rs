@@ -83,7 +83,7 @@ impl LinkSpeed {
             response_bytes: i32::try_from(response).unwrap_or(i32::MAX),
             // The rest is left for the partitions that have few new records.
             lagging_bytes: filling.min(response / 16 * 15),
-            configured_partition_bytes: setup.replicas.bytes_max,
+            partition_bytes_min: setup.replicas.bytes_max,
         }
     }
 }
@@ -94,7 +94,7 @@ pub(crate) struct FetchSize {
     pub response_bytes: i32,
     /// What the lagging partitions should return together.
     lagging_bytes: u64,
-    configured_partition_bytes: i32,
+    partition_bytes_min: i32,
 }
 
 impl FetchSize {
@@ -113,7 +113,7 @@ impl FetchSize {
     /// would load records that it cannot send.
     pub(crate) fn partition_bytes(self, lagging_count: usize) -> i32 {
         let share = self.lagging_bytes / lagging_count.max(1) as u64;
-        self.configured_partition_bytes.max(i32::try_from(share).unwrap_or(i32::MAX))
+        self.partition_bytes_min.max(i32::try_from(share).unwrap_or(i32::MAX))
     }
 }
 

@@ -179,6 +179,11 @@ impl Leading {
     pub fn on_fetch(&mut self, fetched: FollowerFetch, end: i64, now_ms: u64) -> bool {
         let Some(follower) = self.followers.get_mut(&fetched.broker) else { return false };
 
+        // The high watermark must not wait for a new process because the previous one had caught up.
+        if follower.broker_epoch != fetched.broker_epoch && !self.isr.contains(&fetched.broker) {
+            *follower = Follower::default();
+        }
+
         follower.is_idle = fetched.offset >= end;
         if follower.is_idle {
             follower.caught_up_ms = now_ms;

@@ -28,6 +28,8 @@ pub use outages::Fault;
 const SERVICE_NS: u64 = 2 * SECOND;
 /// How long the quorum may be without a leader meanwhile, which allows for several split votes.
 const ELECTIONS_NS: u64 = 15 * SECOND;
+/// A new controller waits this long for a broker's old process before it registers a new one.
+const FAILOVER_GRACE_NS: u64 = 2 * SECOND;
 /// The pause before a client repeats a request.
 const RETRY_MS: u64 = 50;
 const RACKS: usize = 3;
@@ -65,6 +67,8 @@ struct Wait {
 struct Run {
     cluster: Cluster,
     wait: Wait,
+    /// The last quorum epoch in which a controller was active and all nodes served.
+    settled_epoch: Option<i32>,
 }
 
 /// Runs the simulation of one seed.
@@ -90,6 +94,9 @@ impl Script for Run {
             self.wait.in_elections += ms * MS;
         } else {
             self.wait.with_controller += ms * MS;
+            if self.cluster.nodes.iter().all(Node::is_serving) {
+                self.settled_epoch = self.cluster.quorum_epoch();
+            }
         }
         Ok(())
     }
@@ -125,7 +132,7 @@ impl Run {
             node.has_default_timeouts = true;
             node.overrides = vec![("offsets.topic.num.partitions", "1".to_owned())];
         }
-        Self { cluster, wait: Wait::default() }
+        Self { cluster, wait: Wait::default(), settled_epoch: None }
     }
 
     /// Forms the cluster, creates the topics and starts the clients.
@@ -149,11 +156,17 @@ impl Run {
 
     /// Requires writes, reads and an offset commit to succeed within [`SERVICE_NS`].
     fn expect_service(&mut self) -> Checked {
+        let is_starting = !self.cluster.nodes.iter().all(Node::is_serving);
+        let settled_epoch = self.settled_epoch;
         self.wait = Wait::default();
         self.probe()?;
 
+        let epoch = self.cluster.quorum_epoch();
+        let may_await_old_process = is_starting && epoch != settled_epoch;
+        let limit = SERVICE_NS + if may_await_old_process { FAILOVER_GRACE_NS } else { 0 };
+
         let Wait { with_controller, in_elections } = self.wait;
-        if with_controller > SERVICE_NS || in_elections > ELECTIONS_NS {
+        if with_controller > limit || in_elections > ELECTIONS_NS {
             return Err(format!(
                 "there is no service for {} ms and {} ms of elections",
                 with_controller / MS,

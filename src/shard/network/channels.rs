@@ -87,9 +87,9 @@ impl Channel {
 
     /// Returns how many Fetch responses with records the channel's user holds at a time.
     const fn fetched_responses(self) -> usize {
-        if matches!(self, Self::Source(_, SourceChannel::Fetch(_))) {
+        if matches!(self, Self::Source(_, SourceChannel::Fetch(_)) | Self::CatchUp(_)) {
             2
-        } else if matches!(self, Self::Leader(_) | Self::CatchUp(_)) {
+        } else if matches!(self, Self::Leader(_)) {
             1
         } else {
             0

@@ -11,7 +11,8 @@
 //! topic's durability contract requires. Source: KIP-101, KIP-279, KIP-595.
 //!
 //! Replicas that lack committed records fetch on a second connection to their leader, so that no
-//! producer waits for their large responses.
+//! producer waits for their large responses. An offset below the leader's high watermark neither
+//! commits records nor admits a replica to the ISR, so they fetch while they still append.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,6 +111,8 @@ struct Fetcher {
     /// The number of batches of the last response that are still being appended.
     appending: usize,
     is_requesting: bool,
+    /// A response that waits for those appends. Its request still counts as in flight.
+    early_response: Option<(InFlightRequest, Bytes)>,
     /// When the latest fetch was sent.
     requested_at: WallMs,
     /// The request in flight omits a partition whose producers wait for this broker.
@@ -308,6 +311,7 @@ impl Followers {
     ) {
         let Some(fetcher) = self.fetchers.get_mut(&from) else { return };
         fetcher.is_requesting = false;
+        fetcher.early_response = None;
         fetcher.session = ClientSession::default();
 
         if fetcher.partitions.is_empty() && fetcher.appending == 0 {
@@ -326,14 +330,15 @@ impl Replicas {
         }
     }
 
-    /// Sends the next request to a leader, unless a request or an append is in flight.
+    /// Sends the next request to a leader, unless one is in flight or must wait for an append.
     pub(crate) fn follow(&mut self, cx: &mut Context, network: &mut Network, from: FetcherId) {
         if !cx.is_serving() {
             return;
         }
         let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };
         let channel = from.channel();
-        let is_free = !fetcher.is_requesting && fetcher.appending == 0;
+        let may_overlap = from.is_catching_up && !fetcher.partitions.is_empty();
+        let is_free = !fetcher.is_requesting && (fetcher.appending == 0 || may_overlap);
         if !is_free {
             return;
         }
@@ -382,8 +387,10 @@ impl Replicas {
                     wake_by(now.plus_ms(throttle_ms));
                 }
                 // Records from the previous leader or from clients may still wait for the disk.
-                (State::Fetching, Some(Partition { log, .. }))
-                    if log.is_running() && log.committed_offset() < log.log_end_offset() =>
+                (State::Fetching, Some(partition @ Partition { log, .. }))
+                    if log.is_running()
+                        && log.committed_offset() < log.log_end_offset()
+                        && !(may_overlap && partition.is_below_high_watermark()) =>
                 {
                     wake_by(now.plus_ms(SOON_MS));
                 }
@@ -448,6 +455,10 @@ impl Replicas {
             return;
         }
         if let Some(fetcher) = self.followers.fetchers.get_mut(&from) {
+            if fetcher.appending > 0 {
+                fetcher.early_response = Some((sent, frame.clone()));
+                return;
+            }
             fetcher.is_requesting = false;
         }
         if sent.key == ApiKey::ListOffsets {
@@ -673,8 +684,12 @@ impl Replicas {
         let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };
         fetcher.appending = fetcher.appending.saturating_sub(1);
         if fetcher.appending == 0 {
+            let early_response = fetcher.early_response.take();
             self.followers.requests.remove(key);
-            self.follow(cx, network, from);
+            match early_response {
+                Some((sent, frame)) => self.on_leader_response(cx, network, from, sent, &frame),
+                None => self.follow(cx, network, from),
+            }
         }
     }
 
@@ -835,11 +850,13 @@ impl Fetcher {
 impl Partition {
     /// Whether the follower throttle can delay the partition. A caught-up replica is never delayed.
     fn is_throttled(&self) -> bool {
-        let role = self
-            .replica
-            .as_ref()
-            .filter(|replica| replica.throttled_sides.as_follower)
-            .map(|replica| &replica.role);
+        self.replica.as_ref().is_some_and(|replica| replica.throttled_sides.as_follower)
+            && self.is_below_high_watermark()
+    }
+
+    /// Whether the log ends below the high watermark that its current leader has sent.
+    fn is_below_high_watermark(&self) -> bool {
+        let role = self.replica.as_ref().map(|replica| &replica.role);
         let end = self.log.log_end_offset().0;
         matches!(role, Some(Role::Following { high_watermark, .. }) if *high_watermark > end)
     }

@@ -87,8 +87,9 @@ pub fn play(
         has_moves: false,
         ..Parameters::scripted(seed, REPLICAS, Scenario::Mixed)
     };
-    // A power failure may tear the checkpoint. A replica then truncates its log at the gap.
-    terms.is_synced &= fault != Fault::LostEverywhere;
+    // A power failure may tear the checkpoint. A replica then truncates its log at the gap, or takes
+    // removed first segments for retention.
+    terms.is_synced &= !matches!(fault, Fault::LostEverywhere | Fault::RemovedStarts);
     let mut run = Run {
         cluster: Cluster::new(terms, report.is_some()),
         expected: Table::new(),

@@ -15,6 +15,8 @@ pub(super) type SenderId = (ShardId, Key);
 const FLEET_SENDERS_MIN: usize = 16;
 /// A sender that was silent in a window opens no other for this many times as long.
 const BACKOFF_FACTOR: u64 = 20;
+/// Each steady window excuses one later silent window of its partition, up to this many.
+const EXCUSED_SILENCES_MAX: u8 = 4;
 
 /// The recent small batches of one partition.
 #[derive(Debug, Default)]
@@ -22,6 +24,8 @@ pub(super) struct Arrivals {
     last: Option<(Mono, SenderId)>,
     /// Whether batches kept arriving during the last window.
     is_steady: bool,
+    /// The number of silent windows that cause no backoff.
+    excused_silences: u8,
 }
 
 impl Arrivals {
@@ -50,6 +54,13 @@ impl Arrivals {
         let silence_ns = end.since(self.last?.0.min(end));
         self.is_steady = silence_ns <= end.since(start) / 2;
         if self.is_steady {
+            self.excused_silences = (self.excused_silences + 1).min(EXCUSED_SILENCES_MAX);
+            return None;
+        }
+
+        // Random arrivals leave some windows silent, and a backoff affects all partitions.
+        if self.excused_silences > 0 {
+            self.excused_silences -= 1;
             return None;
         }
 
@@ -73,5 +84,25 @@ impl Backoffs {
 
     pub(super) fn contains(&self, client: Key, now: Mono) -> bool {
         self.by_slot.get(&client.slot).is_some_and(|&(key, until)| key == client && now < until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_steady_window_excuses_one_silent_window() {
+        let sender = (ShardId(0), Key { slot: 0, generation: 0 });
+        let mut arrivals = Arrivals::default();
+        let mut end = Mono(0);
+
+        let backoffs = [10, 90, 10, 10].map(|last_arrival_ms| {
+            let start = end;
+            end = start.plus_ms(100);
+            arrivals.record(start.plus_ms(last_arrival_ms), sender, 100, true);
+            arrivals.end_window(start, end, std::iter::once(sender)).is_some()
+        });
+        assert_eq!(backoffs, [true, false, false, true]);
     }
 }

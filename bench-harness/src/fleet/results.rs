@@ -13,6 +13,7 @@ use crate::hosts::agent::Usage;
 use crate::plot::bars::{BarChart, label};
 use crate::report::figures_table;
 use crate::run::result::{State, Verdict};
+use crate::run::verdict::{state, verdict};
 use crate::targets::node::Product;
 use crate::units::bytes;
 
@@ -51,6 +52,7 @@ impl Figure {
         match check {
             "compiler" | "generator" | "noise" => self.is_latency(),
             "warm-up" | "steal" => self.is_latency() || self == Self::Cpu,
+            "sampling" => matches!(self, Self::Stored | Self::Replicated | Self::Cpu),
             _ => true,
         }
     }
@@ -83,7 +85,15 @@ impl Run {
         figures.retain(|figure, _| {
             rate > 0.0 && (*figure == Figure::Rate || !case.has_one_producer())
         });
-        Self { figures, verdicts: attempt.verdicts }
+
+        // Consumers count exactly, so a difference shows that the nodes were read at the wrong time.
+        let mut verdicts = attempt.verdicts;
+        if let Some(&stored) = figures.get(&Figure::Stored) {
+            let share: f64 = stored / attempt.fetched_per_record;
+            let explanation = format!("the stored size was {:.0} % of the fetched", share * 100.0);
+            verdicts.push(verdict("sampling", state((share - 1.0).abs() <= 0.05), explanation));
+        }
+        Self { figures, verdicts }
     }
 
     /// Returns the checks that failed. Unverified records count as a failure too.
@@ -285,7 +295,6 @@ impl Fleet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::verdict::verdict;
 
     fn run(value: f64, failed: &[&str]) -> Run {
         let figures = [Figure::Rate, Figure::Stored, Figure::Cpu].map(|figure| (figure, value));

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use millrace_uring::sys::{self, More, Poller};
 
 use super::broker::{Broker, Versions};
@@ -43,6 +43,8 @@ pub(super) struct Dialer {
 
 /// The time between two attempts to connect.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
+/// The most connections that are opened at once. Kafka's listen backlog is 50.
+const OPENING_MAX: usize = 32;
 /// The maximum number of pieces in one system call.
 const PIECES_MAX: usize = 64;
 /// The size of the receive buffer, unless a frame needs more.
@@ -64,6 +66,28 @@ impl Link {
             start: 0,
             filled: 0,
             watches_writable: false,
+        })
+    }
+
+    /// Opens `count` connections. Several threads share a large number, so that handshakes overlap.
+    pub(super) fn open_many(address: &str, security: &Security, count: usize) -> Result<Vec<Self>> {
+        let threads = (count / 64).clamp(1, OPENING_MAX);
+        std::thread::scope(|scope| -> Result<Vec<Self>> {
+            let mut openers = Vec::new();
+            for thread in 0..threads {
+                openers.push(scope.spawn(move || -> Result<Vec<Self>> {
+                    (thread..count)
+                        .step_by(threads)
+                        .map(|_| Self::open(address, security))
+                        .collect()
+                }));
+            }
+
+            let mut links = Vec::new();
+            for opener in openers {
+                links.extend(opener.join().map_err(|_| anyhow!("a connecting thread panicked"))??);
+            }
+            Ok(links)
         })
     }
 

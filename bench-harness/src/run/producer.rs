@@ -121,8 +121,7 @@ impl Worker {
         let mut connections = Vec::new();
         let map = shared.leaders.map();
         for address in &map.brokers {
-            for _ in first_producer..end {
-                let link = Link::open(address, &shared.security)?;
+            for link in Link::open_many(address, &shared.security, end - first_producer)? {
                 link.watch(&poller, connections.len() as u64)?;
                 connections.push(Connection { link: Some(link), ..Connection::default() });
             }

@@ -328,6 +328,15 @@ impl Replicas {
         for from in self.followers.fetchers.keys().copied().collect::<Vec<_>>() {
             self.follow(cx, network, from);
         }
+
+        // The election for a partition without a leader waits for this replica's report.
+        let is_leaderless = |partition: &Partition| {
+            let metadata = cx.partition_metadata(partition.id);
+            metadata.is_some_and(|metadata| metadata.leader == BrokerId::NONE)
+        };
+        if self.partitions.iter().any(is_leaderless) {
+            self.reports.check_soon(cx, &mut self.deadlines);
+        }
     }
 
     /// Sends the next request to a leader, unless one is in flight or must wait for an append.

@@ -76,10 +76,17 @@ impl MetadataMut<'_> {
     /// Whether the racks allow the vote that a joining node requests.
     pub(super) fn racks_allow_vote(&mut self, id: BrokerId) -> bool {
         let Some(quorum) = self.placed_quorum() else { return true };
-        let Some(plan) = self.plan_voters(&quorum) else { return true };
+        let count = quorum.voters.len();
+        let Some(plan) = self.plan_voters(&quorum) else {
+            // While one of three racks is down, a new pair could give another rack the majority.
+            let racks: BTreeSet<_> =
+                self.cx.image.brokers().filter_map(|broker| broker.rack.as_deref()).collect();
+            let may_lack_rack =
+                racks.len() >= VOTERS_MIN && !self.state.voter_placement.lagging.is_empty();
+            return count < VOTERS_MIN || count.is_multiple_of(2) || !may_lack_rack;
+        };
 
         // A node is not ready while it could complete a pair, so it must not be refused for long.
-        let count = quorum.voters.len();
         if self.manual_nodes().contains(&id) {
             return count.is_multiple_of(2) && plan.voters.len() == count;
         }

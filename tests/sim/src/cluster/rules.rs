@@ -71,6 +71,8 @@ pub(super) struct Rules {
     excused: Vec<Option<(usize, i64)>>,
     /// A node whose disk was restored, and which may lead until a follower has objected.
     stale: Option<usize>,
+    /// A node that has lost a disk, and may create its replicas again on another.
+    rebuilding: Option<usize>,
 }
 
 impl Default for Rules {
@@ -87,6 +89,7 @@ impl Default for Rules {
             watermarks: BTreeMap::new(),
             excused: Vec::new(),
             stale: None,
+            rebuilding: None,
         }
     }
 }
@@ -104,6 +107,10 @@ impl Rules {
 
     pub(super) const fn set_stale(&mut self, index: Option<usize>) {
         self.stale = index;
+    }
+
+    pub(super) const fn set_rebuilding(&mut self, index: Option<usize>) {
+        self.rebuilding = index;
     }
 
     pub(super) fn is_stale(&self, index: usize) -> bool {
@@ -230,7 +237,8 @@ impl Rules {
             if previous.offset == high_watermark {
                 return Ok(false);
             }
-            if previous.offset > high_watermark {
+            let is_new_log = high_watermark == 0 && self.rebuilding == Some(node.index);
+            if previous.offset > high_watermark && !is_new_log {
                 return Err(format!(
                     "partition {partition}: the high watermark of {id} falls to {high_watermark}"
                 ));

@@ -203,7 +203,8 @@ fn an_isr_expansion_with_a_stale_broker_epoch_is_found() {
 
 #[test]
 fn cluster_with_three_racks_survives_the_loss_of_one() {
-    for seed in 0..3 {
+    // In seed 14 a node rebuilds a disk, and in seed 18 observers request votes during the outage.
+    for seed in [1, 14, 18] {
         let outcome = millrace_sim::cluster::balance::zones::play(seed, None);
         assert_eq!(outcome.violation, None, "millrace-sim --zones --seeds 1 --start {seed}");
     }

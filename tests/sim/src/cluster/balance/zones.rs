@@ -225,12 +225,14 @@ impl Zones {
     fn lose_disk(&mut self) -> Checked {
         let node = self.run.cluster.rng.index(self.racks.len());
         self.run.cluster.nodes[node].lose_dir(1);
+        self.run.cluster.rules.set_rebuilding(Some(node));
         self.run.wait("the disk is offline", |run| {
             run.partitions().any(|state| state.isr.len() < REPLICAS)
         })?;
         self.run.wait("the disk's replicas are repaired", |run| {
             controller::is_fully_replicated(run.cluster.image())
         })?;
+        self.run.cluster.rules.set_rebuilding(None);
         self.restart(node)
     }
 

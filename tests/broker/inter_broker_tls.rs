@@ -117,6 +117,7 @@ fn a_tls_node_rejoins_while_its_address_may_have_no_clients() {
     let first_address = first.address.to_string();
     let second = start(dir, 1, "node", ANY_PORT, &["--join", &first_address]);
     let listen = format!("SASL_SSL://{}", second.address);
+    wait_until("it has joined", || second.metric("millrace_caught_up") == 1);
     assert!(second.stop());
 
     let limit = "config set --broker all max.connections.per.ip.overrides=127.0.0.1:0";

@@ -141,12 +141,14 @@ pub(super) async fn sync_dirs(
 /// Removes the clean shutdown markers, so that a crash from here on counts as unclean.
 async fn remove_markers(io: &Io, setup: &Setup, dirs: Vec<usize>) -> Result<(), StartError> {
     let mut removals = Vec::new();
-    for dir in dirs {
+    for &dir in &dirs {
         removals.push((dir, io.remove(setup.dir(dir).path.join(CLEAN_SHUTDOWN_FILE))));
     }
 
     for (dir, removal) in removals {
         optional(removal.await, setup.dir(dir), "Removed")?;
     }
-    Ok(())
+
+    // A marker that returned after a power failure would vouch for records that were not synced.
+    sync_dirs(io, setup, dirs.into_iter().collect()).await
 }

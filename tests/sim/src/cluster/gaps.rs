@@ -308,8 +308,6 @@ impl Run {
         // All other files survive the power failure.
         let files = self.cluster.nodes[1].copy_disk();
         self.cluster.nodes[1].lose_power(self.cluster.now + SECOND);
-        // The power failure can undo the removal of the marker.
-        self.cluster.nodes[1].erase_disk(|name| !name.contains("cleanshutdown"));
         for (path, content) in files {
             self.cluster.nodes[1].world.disk_mut().put(path, content);
         }

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use millrace_io::Mono;
-
-use millrace_io::ShardId;
+use millrace_io::{Mono, ShardId};
 
 use crate::health::Stalls;
 

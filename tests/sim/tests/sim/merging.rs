@@ -98,7 +98,7 @@ fn steady_senders_share_batches_and_wait_for_one_window_at_most() {
 
     assert_eq!(acknowledged, [100; 5]);
     let batches = fleet.stored();
-    assert_eq!(batches.concat(), Vec::from_iter(0..500));
+    assert_eq!(batches.concat(), (0..500).collect::<Vec<_>>());
     assert!(batches.len() <= 12, "{} batches", batches.len());
 }
 
@@ -146,7 +146,7 @@ fn an_idempotent_batch_keeps_its_place_and_a_corrupt_one_fails_alone() {
         assert_eq!(std::iter::from_fn(|| fleet.poll(0)).collect::<Vec<_>>(), expected);
 
         let stored = fleet.stored();
-        assert_eq!(stored.concat(), Vec::from_iter(0..40));
+        assert_eq!(stored.concat(), (0..40).collect::<Vec<_>>());
         assert!(stored.len() <= 6 && stored.contains(&vec![20]), "{stored:?}");
     }
 }

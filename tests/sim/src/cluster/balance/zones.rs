@@ -130,7 +130,7 @@ impl Zones {
             let until = cluster.now + duration_ms * MS;
             match cluster.quorum_leader() {
                 Some(leader) if cluster.rng.chance_per_mille(500) => {
-                    cluster.nodes[leader].kill(until)
+                    cluster.nodes[leader].kill(until);
                 }
                 Some(_) | None => cluster.inject_random_fault(until),
             }

@@ -28,8 +28,11 @@ fn produce(connection: &mut Connection, topic: &str, partition: i32, bytes: usiz
 /// Returns the bytes in, the bytes out and the size of a topic, or nothing if it has no series.
 fn topic_series(broker: &Broker, topic: &str) -> Vec<usize> {
     let text = metrics(&broker.admin());
-    let label = format!("{{topic=\"{topic}\"}} ");
-    text.lines().filter_map(|line| line.split_once(&label)?.1.parse().ok()).collect()
+    let value_of = |name| {
+        let series = format!("millrace_topic_{name}{{topic=\"{topic}\"}} ");
+        text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
+    };
+    ["bytes_in_total", "bytes_out_total", "size_bytes"].into_iter().filter_map(value_of).collect()
 }
 
 fn json(broker: &Broker, path: &str) -> Value {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use millrace_net::ErrorCode;
+use millrace_replication::config_key::parse_bool;
 use millrace_replication::controller::tier::{COPY_DISABLE, ENABLE};
 
 use super::{list, measure};
@@ -19,12 +20,13 @@ use crate::output::grouped;
 const RETRIES: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-fn turns_off(set: &[(String, String)], setting: &str) -> bool {
-    set.iter().any(|(name, value)| name == setting && value.trim().eq_ignore_ascii_case("false"))
+fn new_value(set: &[(String, String)], setting: &str) -> Option<bool> {
+    let (_, value) = set.iter().find(|(name, _)| name == setting)?;
+    parse_bool(value.trim())
 }
 
 pub(super) fn is_disabled_by(set: &[(String, String)], unset: &[String]) -> bool {
-    turns_off(set, ENABLE) || unset.iter().any(|name| name == ENABLE)
+    new_value(set, ENABLE) == Some(false) || unset.iter().any(|name| name == ENABLE)
 }
 
 pub(super) fn disable(
@@ -39,7 +41,8 @@ pub(super) fn disable(
     let is_on = |name: &str| {
         entries.iter().any(|entry| entry.name == name && entry.value.as_deref() == Some("true"))
     };
-    if !is_on(ENABLE) || !is_on(COPY_DISABLE) || turns_off(set, COPY_DISABLE) {
+    let is_read_only = new_value(set, COPY_DISABLE).unwrap_or_else(|| is_on(COPY_DISABLE));
+    if !is_on(ENABLE) || !is_read_only {
         list_tiered(cluster, topic);
         return config::change(cluster, &resource, set, unset);
     }

@@ -215,7 +215,7 @@ fn setting_of<'a>(topic: &str, record: &'a Record) -> Option<&'a ConfigRecord> {
         .then_some(config)
 }
 
-/// Whether `records` delete a topic's read-only tier without setting [`COPY_DISABLE`] to false.
+/// Whether `records` delete a tier that is or becomes read-only, unless they end that state.
 fn deletes_read_only_tier(image: &Image, topic: &str, records: &[Record]) -> bool {
     let change = |name: &str| {
         let mut settings = records.iter().filter_map(|record| setting_of(topic, record));
@@ -223,10 +223,12 @@ fn deletes_read_only_tier(image: &Image, topic: &str, records: &[Record]) -> boo
     };
     let value = |config: &ConfigRecord| parse_bool(config.value.as_deref()?.trim());
 
+    let was_read_only =
+        image.topic_config(topic).is_some_and(|overrides| is_set(overrides, COPY_DISABLE));
+
     tier_id(image, topic).is_some()
-        && image.topic_config(topic).is_some_and(|overrides| is_set(overrides, COPY_DISABLE))
         && change(ENABLE).is_some_and(|config| value(config) != Some(true))
-        && change(COPY_DISABLE).and_then(value) != Some(false)
+        && change(COPY_DISABLE).and_then(value).unwrap_or(was_read_only)
 }
 
 fn check_downloads(state: &ClusterState, name: &str) -> Result<(), Refusal> {

@@ -123,6 +123,8 @@ pub(crate) enum NetworkMessage {
     QuotaUsage(Arc<[Usage]>),
     /// The memory for which this connection waits has been granted.
     Granted(Key),
+    /// A broker that had been unreachable has responded on a new connection.
+    OutageEnded,
 }
 
 /// An event that other components must handle.
@@ -300,6 +302,7 @@ impl Network {
             NetworkMessage::ClaimsToBeNode(id) => self.acceptor().on_claim(id),
             NetworkMessage::IsNode(id) => self.on_node_connection(cx, id),
             NetworkMessage::RestrictionChanged(id) => self.apply_restriction(cx, id),
+            NetworkMessage::OutageEnded => self.reconnect_silent_fetchers(cx),
             NetworkMessage::QuotaUsage(usage) => self.on_quota_usage(cx, &usage),
             // The connection is resumed with the flush, after all completions of the turn.
             NetworkMessage::Granted(key) => self.flushable.push(key),

@@ -12,7 +12,7 @@ use millrace_replication::controller::witnesses;
 
 use crate::health::StallTimeout;
 use crate::shard::context::Context;
-use crate::shard::network::{Channel, Network, PeerEvent, greeting};
+use crate::shard::network::{Channel, Network, NetworkMessage, PeerEvent, greeting};
 
 /// The first version of ApiVersions that has tagged fields, such as the padding.
 const TAGGED_VERSION: i16 = 3;
@@ -117,6 +117,9 @@ impl Witness {
             PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Witness(broker), broker),
             PeerEvent::Ready => Check::Small.send(cx, network, broker),
             PeerEvent::Response(sent, _) if sent.number == Check::Small as u64 => {
+                if responded_at.plus_ms(REDIAL_MS) <= cx.now.mono {
+                    cx.send_all(|| NetworkMessage::OutageEnded);
+                }
                 Check::Large.send(cx, network, broker);
             }
             PeerEvent::Response(..) => *responded_at = cx.now.mono,

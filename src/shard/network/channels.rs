@@ -836,6 +836,25 @@ impl Network {
         self.fail_channel(cx, channel);
     }
 
+    /// Replaces the followers' connections that an outage has left silent. TCP doubles the pause
+    /// between retransmissions, so they could stay silent for as long again.
+    pub(super) fn reconnect_silent_fetchers(&mut self, cx: &mut Context) {
+        let limit_ms = u64::from(cx.setup.replicas.wait_ms_max.unsigned_abs()) + SHORT_SETUP_MS;
+        let is_silent = |channel: &Channel| {
+            matches!(channel, Channel::Leader(_) | Channel::CatchUp(_))
+                && self
+                    .peers
+                    .silent_since(*channel)
+                    .is_some_and(|since| since.plus_ms(limit_ms) <= cx.now.mono)
+        };
+
+        let silent: Vec<_> = self.peers.links.keys().copied().filter(is_silent).collect();
+        for channel in silent {
+            debug!(target: target::NETWORK, ?channel, "reconnecting after an outage");
+            self.reset_channel(cx, channel);
+        }
+    }
+
     fn discard_events(&mut self, channel: Channel) {
         self.events
             .retain(|event| !matches!(event, NetworkEvent::Peer(source, _) if *source == channel));

@@ -193,7 +193,7 @@ impl Replicas {
             members: Vec::new(),
             start: now,
             // A window without a length still collects the batches of this turn.
-            end: if is_backing_off { now } else { now.plus_ms(window_ms) },
+            end: if is_backing_off { now } else { merger.arrivals.window_end(now, window_ms) },
             timer: None,
         });
         let bytes_before = window.batch.body_bytes();

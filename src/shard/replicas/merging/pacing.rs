@@ -11,7 +11,7 @@ use millrace_io::{Mono, ShardId};
 /// A connection, with the shard that serves it.
 pub(super) type SenderId = (ShardId, Key);
 
-/// A window with this many senders was worth its wait, even if they all sent at its start.
+/// This many senders are worth merging even if they all send at a window's start.
 const FLEET_SENDERS_MIN: usize = 16;
 /// A sender that was silent in a window opens no other for this many times as long.
 const BACKOFF_FACTOR: u64 = 20;
@@ -26,6 +26,9 @@ pub(super) struct Arrivals {
     is_steady: bool,
     /// The number of silent windows that cause no backoff.
     excused_silences: u8,
+    /// Windows that start before this time last only as long as the last burst did.
+    shortened_until: Mono,
+    burst_ns: u64,
 }
 
 impl Arrivals {
@@ -43,6 +46,15 @@ impl Arrivals {
         })
     }
 
+    /// Returns the end of a window that starts now.
+    pub(super) fn window_end(&self, now: Mono, window_ms: u64) -> Mono {
+        if now < self.shortened_until {
+            Mono(now.0 + self.burst_ns)
+        } else {
+            now.plus_ms(window_ms)
+        }
+    }
+
     /// Records that a window has run to its end. If its senders seem to have waited for their
     /// responses, this returns them, and the time before which they should not open another.
     pub(super) fn end_window(
@@ -51,6 +63,10 @@ impl Arrivals {
         end: Mono,
         senders: impl Iterator<Item = SenderId>,
     ) -> Option<(BTreeSet<SenderId>, Mono)> {
+        if start < self.shortened_until {
+            return None;
+        }
+
         let silence_ns = end.since(self.last?.0.min(end));
         self.is_steady = silence_ns <= end.since(start) / 2;
         if self.is_steady {
@@ -66,7 +82,13 @@ impl Arrivals {
 
         let senders: BTreeSet<SenderId> = senders.collect();
         let until = Mono(end.0 + silence_ns * BACKOFF_FACTOR);
-        (senders.len() < FLEET_SENDERS_MIN).then_some((senders, until))
+        if senders.len() < FLEET_SENDERS_MIN {
+            return Some((senders, until));
+        }
+
+        self.shortened_until = until;
+        self.burst_ns = end.since(start).saturating_sub(silence_ns);
+        None
     }
 }
 

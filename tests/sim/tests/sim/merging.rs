@@ -104,7 +104,8 @@ fn steady_senders_share_batches_and_wait_for_one_window_at_most() {
 
 #[test]
 fn senders_that_wait_for_their_responses_keep_nine_tenths_of_their_rate() {
-    for (senders, in_flight, partitions) in [(1, 1, 8), (1, 5, 1), (3, 1, 1), (2, 1, 8)] {
+    for (senders, in_flight, partitions) in [(1, 1, 8), (1, 5, 1), (3, 1, 1), (2, 1, 8), (20, 1, 1)]
+    {
         let [plain, merged] = ["0", "20"].map(|window_ms| {
             let mut fleet = Fleet::start(senders, window_ms, &[]);
             let mut sent = 0;

@@ -185,10 +185,13 @@ fn a_single_node_keeps_a_read_only_tier_that_it_has_not_downloaded() {
     ok(&broker, "topic alter t --set remote.storage.enable=true --set local.retention.ms=1");
     let segment = broker.data.path().join("t-0/00000000000000000000.log");
     wait_until("only the tier has the records", || !segment.exists());
-    ok(&broker, "topic alter t --set remote.log.copy.disable=true --unset local.retention.ms");
 
     let delete =
         "topic alter t -s remote.storage.enable=false -s remote.log.delete.on.disable=true";
+    let stop_uploads = "--set remote.log.copy.disable=true --unset local.retention.ms";
+    fails(&broker, &format!("{delete} {stop_uploads}"), 1, "have 3 offsets only in the tier");
+
+    ok(&broker, &format!("topic alter t {stop_uploads}"));
     fails(&broker, delete, 1, "have 3 offsets only in the tier");
     warns(&broker, &format!("{delete} -s remote.log.copy.disable=false"), &["loses the 3 offsets"]);
 }

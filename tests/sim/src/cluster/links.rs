@@ -110,12 +110,31 @@ pub fn short_outages(seed: u64) -> Result<(), String> {
 
 /// Sends a follower a batch that takes much longer than the timeout of its fetch.
 pub fn records_on_thin_link(seed: u64) -> Result<(), String> {
-    let (mut cluster, victim) = cluster_and_victim(seed)?;
+    let (cluster, victim) = cluster_and_victim(seed)?;
+    replicate_despite(cluster, victim, |cluster| limit_downloads(cluster, victim))
+}
+
+/// Silences all connections between nodes. A follower must not wait for the timeout of its fetch.
+pub fn silent_connections(seed: u64) -> Result<(), String> {
+    let mut cluster = new_cluster(seed);
+    for node in &mut cluster.nodes {
+        node.adjust_setup = |setup| setup.replicas.timeout_ms = 600_000;
+    }
+    cluster.await_health()?;
+    replicate_despite(cluster, OBSERVER, |cluster| cluster.network.silence_connections())
+}
+
+/// Writes one large batch after a fault, and waits until the follower `victim` has it.
+fn replicate_despite(
+    mut cluster: Cluster,
+    victim: usize,
+    fault: impl FnOnce(&mut Cluster),
+) -> Result<(), String> {
     let leader = usize::from(victim == 0);
     let topics = vec![topic_on(TOPIC.to_owned(), &[leader, victim])];
     cluster.call_node(leader, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
     cluster.run(SECOND)?;
-    limit_downloads(&mut cluster, victim);
+    fault(&mut cluster);
 
     let mut batch = BatchBuilder::new(BatchSpec::default());
     batch.append(1, None, Some(&vec![7; 10 * THIN_BYTES_PER_SECOND]), &[]);

@@ -193,6 +193,11 @@ impl Network {
         }
     }
 
+    /// Makes the existing connections between nodes silent, as TCP's backoff does after an outage.
+    pub(super) fn silence_connections(&mut self) {
+        self.peers.retain(|_, (peer, _)| !matches!(peer, Peer::Server(_) | Peer::Dialler(_)));
+    }
+
     /// Returns when the last partition ends.
     pub(super) fn heals_at(&self) -> u64 {
         self.partitioned_until.iter().flatten().copied().max().unwrap_or(0)

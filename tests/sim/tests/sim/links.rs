@@ -27,3 +27,8 @@ fn a_fetch_does_not_time_out_while_metadata_arrives() {
 fn the_setup_timeout_grows_until_a_connection_succeeds() {
     check(links::slow_setup);
 }
+
+#[test]
+fn a_follower_replaces_the_connection_that_an_outage_has_silenced() {
+    check(links::silent_connections);
+}

@@ -157,6 +157,8 @@ def cluster() -> None:
     nodes[0].do("user create node --password-file -", "acl allow app --produce t --consume t --transactional-id t")
     for node in nodes[1:]:
         checks.true("another joins", node.start(node.lines + few, "--join", nodes[0].at["IN"]))
+    for line in ("unfenced broker 2", "unfenced broker 3", "added voter 2", "added voter 3"):
+        wait(checks, line, lambda: line in nodes[0].process.errors(999))
     wait(checks, "three replicas", lambda: nodes[0].ask("topic create t --partitions 3 --replication-factor 3"))
     config = {"bootstrap.servers": ",".join(it.at["APP"] for it in nodes), "security.protocol": "SASL_SSL", "log_level": 0,
               "ssl.ca.location": "certs/ca.pem", "sasl.mechanism": "PLAIN", "sasl.username": "app", "sasl.password": PASSWORD}

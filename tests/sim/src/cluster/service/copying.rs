@@ -78,8 +78,9 @@ impl Run {
 
         let receiver = rng.index(brokers);
         let batches = 24 + rng.index(24);
-        // A mirror's timeout has no setting, but two single nodes are cheap to simulate.
-        let seconds = if is_mirror { 20 + rng.index(40) } else { 2 + rng.index(5) };
+        // A mirror's two single nodes are cheap to simulate for longer. Each of its connections must
+        // still get the smallest piece of a response within the shortened timeout.
+        let seconds = if is_mirror { 6 + rng.index(10) } else { 2 + rng.index(5) };
         Plan {
             transfer,
             sender: if is_mirror { 1 } else { (receiver + 1) % brokers },

@@ -34,7 +34,7 @@ impl Report<'_> {
             vec![
                 json!(change.layout.name()),
                 json!(format!("{:.1}", change.stored_bytes / records)),
-                json!(format!("{:.0}%", self.saved_percent(change))),
+                json!(format!("{:.1}%", self.saved_percent(change))),
                 json!(change.command),
             ]
         };

@@ -97,6 +97,13 @@ impl Losses {
         self.recorded.iter().find(|loss| timestamp_ms <= loss.cutoff_ms).map(|loss| loss.end)
     }
 
+    /// Returns where the log ended in the first loss that may have taken a record of this epoch at
+    /// this offset, or a record that had replaced it.
+    pub fn end_after(&self, leader_epoch: i32, offset: i64) -> Option<i64> {
+        let is_later = |loss: &&Loss| loss.leader_epoch > leader_epoch && loss.end >= offset;
+        self.recorded.iter().find(is_later).map(|loss| loss.end)
+    }
+
     /// Returns the timestamp for a new position, which is newer than all losses.
     pub fn stamp(&self, now_ms: i64) -> i64 {
         self.recorded.last().map_or(now_ms, |loss| now_ms.max(loss.cutoff_ms.saturating_add(1)))
@@ -211,6 +218,18 @@ mod tests {
 
         let limits: Vec<_> = stamps.iter().map(|stamp| losses.limit(*stamp)).collect();
         assert_eq!(limits, [Some(10), Some(20), Some(20), None]);
+    }
+
+    #[test]
+    fn only_a_later_loss_concerns_a_record() {
+        let mut losses = Losses::default();
+        losses.add(&report(2, 10));
+        losses.add(&report(5, 30));
+
+        assert_eq!(losses.end_after(1, 10), Some(10));
+        assert_eq!(losses.end_after(2, 10), Some(30));
+        assert_eq!(losses.end_after(1, 11), Some(30));
+        assert_eq!(losses.end_after(5, 30), None);
     }
 
     #[test]

@@ -47,9 +47,33 @@ fn elect_a_stale_leader() -> Nodes {
     nodes
 }
 
+/// Removes what tells broker 2 that its record was committed, as a crash soon after the commit does.
+fn forget_high_watermark(nodes: &Nodes) {
+    for entry in std::fs::read_dir(nodes.directories[1].path()).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_name().unwrap().to_string_lossy();
+        if name.ends_with("checkpoint") || name == ".kafka_cleanshutdown" {
+            std::fs::remove_file(&path).unwrap();
+        }
+    }
+
+    let leader = nodes.up[2].as_ref().unwrap();
+    wait_until("the loss is recorded", || leader.log().contains("may have lost their latest"));
+}
+
 #[test]
 fn a_stale_leader_that_has_committed_nothing_is_replaced() {
-    let mut nodes = elect_a_stale_leader();
+    assert_leader_is_replaced(elect_a_stale_leader());
+}
+
+#[test]
+fn a_stale_leader_is_replaced_by_a_replica_with_an_outdated_high_watermark() {
+    let nodes = elect_a_stale_leader();
+    forget_high_watermark(&nodes);
+    assert_leader_is_replaced(nodes);
+}
+
+fn assert_leader_is_replaced(mut nodes: Nodes) {
     nodes.start_again(1);
     await_state(nodes.addresses[0], 2, 2);
     assert!(has_committed(&nodes.directories[2].path().join(format!("{TOPIC}-0"))));
@@ -57,7 +81,17 @@ fn a_stale_leader_that_has_committed_nothing_is_replaced() {
 
 #[test]
 fn committed_records_that_a_leader_has_replaced_are_kept_in_a_stray_directory() {
-    let mut nodes = elect_a_stale_leader();
+    assert_replaced_record_is_kept(elect_a_stale_leader());
+}
+
+#[test]
+fn replaced_records_above_an_outdated_high_watermark_are_kept_in_a_stray_directory() {
+    let nodes = elect_a_stale_leader();
+    forget_high_watermark(&nodes);
+    assert_replaced_record_is_kept(nodes);
+}
+
+fn assert_replaced_record_is_kept(mut nodes: Nodes) {
     produce(nodes.addresses[2], &batch(ProducerStamp::default(), ["another history"]));
 
     nodes.start_again(1);

@@ -158,7 +158,10 @@ impl BalancerHost {
             )
         });
         let is_skipping = settings.mode == Mode::On && status.pause.is_none() && skipped.is_some();
-        if let Some(skipped) = skipped.as_ref().filter(|_| is_skipping && !self.is_skipping) {
+        if is_skipping
+            && !self.is_skipping
+            && let Some(skipped) = &skipped
+        {
             info!(target: target::CONTROLLER, "{skipped}; the balancer evens out only the others");
         }
         self.is_skipping = is_skipping;

@@ -37,6 +37,17 @@ pub enum LogStartError {
 }
 
 impl Log {
+    /// Records whether the partition has other replicas. They follow this log's start if it leads,
+    /// so it leaves the names of deleted segments for a minute, whatever `file.delete.delay.ms` is.
+    pub const fn set_replicated(&mut self, is_replicated: bool) {
+        self.deletions.is_replicated = is_replicated;
+    }
+
+    /// Returns the value of the last [`Self::set_replicated`].
+    pub const fn is_replicated(&self) -> bool {
+        self.deletions.is_replicated
+    }
+
     /// Advances the log start offset (DeleteRecords) and deletes the segments entirely below it.
     ///
     /// - `offset` must not exceed the high watermark. An offset below the current start has no
@@ -400,7 +411,7 @@ impl Log {
 
     /// Removes the files whose delay is over.
     pub(super) fn remove_due_files<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        while let Some(path) = self.deletions.pop_due(now.mono) {
+        while let Some(path) = self.deletions.pop_due(now.mono, &mut self.in_flight_ops, ops) {
             self.remove_quietly(path, ops);
         }
     }

@@ -130,6 +130,24 @@ fn removed_segments_are_renamed_and_deleted_after_the_delay() {
 }
 
 #[test]
+fn a_replicated_log_frees_deleted_segments_at_once_and_keeps_their_names_for_a_minute() {
+    let mut rig = Rig::new(LogConfig { file_delete_delay_ms: 0, ..small_segments() });
+    rig.log.set_replicated(true);
+    for _ in 0..40 {
+        rig.append(&batch(2, 100, TIMESTAMP)).unwrap();
+    }
+    let name = format!("{FIRST_SEGMENT}.deleted");
+
+    rig.advance_log_start(79).unwrap();
+    rig.run_for_ms(59_000);
+    assert_eq!(rig.file(&name), []);
+    assert!(rig.file_names().contains(&name));
+
+    rig.run_for_ms(2_000);
+    assert!(!rig.file_names().iter().any(|name| name.ends_with(".deleted")));
+}
+
+#[test]
 fn deletion_removes_all_files_and_fails_pending_appends() {
     let mut rig = Rig::new(small_segments());
     for _ in 0..20 {

@@ -1,9 +1,11 @@
 //! Writes the periodic checkpoints, each to a temporary file that is then renamed.
 //!
-//! They are not fsynced. A checkpoint torn by a power failure fails its CRC and is ignored, and an
-//! fsync every few seconds would make the filesystem journal wait for all data in flight. Only the
-//! first checkpoint after an unclean shutdown (`renewal.rs`) or a truncation (`truncations.rs`) is
-//! fsynced.
+//! They are usually not fsynced. A checkpoint torn by a power failure fails its CRC and is ignored,
+//! and an fsync makes the filesystem journal wait for the data in flight. The exceptions are:
+//!
+//! - The first checkpoint after an unclean shutdown (`renewal.rs`) or a truncation (`truncations.rs`).
+//! - One that lists a sealed segment of a replicated log. Without it, missing first segments would
+//!   look like retention, and the other replicas would delete their copies too.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -79,9 +81,24 @@ impl Supervisor<'_> {
             let path = self.checkpoint_path(dir);
             let content = self.shard_checkpoint(dir);
             self.lifecycle.checkpoint_bytes += content.len() as u64;
-            self.begin_checkpoint_write(job(dir, SHARD_CHECKPOINT), path, content);
+
+            let job = job(dir, SHARD_CHECKPOINT);
+            if self.has_replicated_segments(dir) {
+                self.begin_synced_write(job, path, content);
+            } else {
+                self.begin_checkpoint_write(job, path, content);
+            }
         }
         self.replicas.forget_former_dirs();
+    }
+
+    /// Whether this shard has a replicated log with a sealed segment in a log directory.
+    fn has_replicated_segments(&self, log_dir: usize) -> bool {
+        self.replicas.partitions().iter().any(|partition| {
+            partition.log_dir == log_dir
+                && partition.log.is_replicated()
+                && partition.log.segment_count() > 1
+        })
     }
 
     /// Starts writing the shard's checkpoints with fsync, so that they survive a power failure.
@@ -89,10 +106,12 @@ impl Supervisor<'_> {
         for dir in self.cx.online_log_dirs() {
             let path = self.checkpoint_path(dir);
             let content = self.shard_checkpoint(dir);
-            self.spawn_write(job(dir, SHARD_CHECKPOINT), |io| async move {
-                io.write_whole(path, content).await
-            });
+            self.begin_synced_write(job(dir, SHARD_CHECKPOINT), path, content);
         }
+    }
+
+    fn begin_synced_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
+        self.spawn_write(job, |io| async move { io.write_whole(path, content).await });
     }
 
     /// Whether a write of this shard's checkpoints is in flight.

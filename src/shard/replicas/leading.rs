@@ -241,6 +241,7 @@ impl Replicas {
             return;
         }
         let Some(replica) = &mut partition.replica else { return };
+        partition.log.set_replicated(metadata.replicas.len() > 1);
 
         debug!(
             target: target::REPLICATION,

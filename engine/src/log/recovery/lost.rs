@@ -12,14 +12,12 @@ use crate::log::Log;
 use crate::log::recovery::decision::{Missing, Remedy};
 use crate::log::recovery::scan::ScannedBatch;
 use crate::log::recovery::state::{Contents, OtherReplicas, Recovery, Step};
+use crate::log::retention::deletions::DELETED_NAME_MS;
 use crate::log::txn_index::AbortFinder;
 use crate::segment::{
     LOG_SUFFIX, LOST_SUFFIX, SYNC_PENDING_FILE, file_name, log_name, parse_file_name,
 };
 use crate::{Durability, Offset, producer_snapshot};
-
-/// With this `file.delete.delay.ms`, a checkpoint records a deletion before its files are gone.
-const DELETE_DELAY_MS_MIN: u64 = 60_000;
 
 impl Recovery {
     /// Counts a scanned abort marker that is too new for the inventory.
@@ -100,15 +98,15 @@ impl Recovery {
         // A tiered log removes its first segments before their indexes when it skips ahead.
         let is_ambiguous = self.is_tiered && !self.previous.inventory.is_exact;
         // With this delay, a checkpoint records a deletion before the `.deleted` files are gone.
-        let keeps_deleted = log.spec.config.file_delete_delay_ms >= DELETE_DELAY_MS_MIN;
-        // A reboot may leave an older checkpoint. If the others could follow this log's start, a
-        // needless repair is better than the deletion of their copies.
-        let has_other_copies = self.opening.other_replicas == OtherReplicas::Complete
-            && !log.spec.config.cleanup_compact;
+        let keeps_deleted = log.spec.config.file_delete_delay_ms >= DELETED_NAME_MS;
+        // Other replicas could follow this log's start. It therefore keeps the names of its
+        // `.deleted` files with any delay, and its checkpoint survives a reboot.
+        let has_other_copies =
+            self.opening.other_replicas != OtherReplicas::None && !log.spec.config.cleanup_compact;
 
         if !self.opening.guards_start || is_ambiguous {
             StartRule::Removable
-        } else if keeps_deleted && (self.opening.is_same_boot || has_other_copies) {
+        } else if has_other_copies || keeps_deleted && self.opening.is_same_boot {
             StartRule::Strict
         } else {
             StartRule::Guarded

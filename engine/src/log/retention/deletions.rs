@@ -13,6 +13,9 @@ use crate::segment::{
     DELETED_SUFFIX, DeletionMode, LOG_SUFFIX, SEGMENT_SUFFIXES, file_name, log_name,
 };
 
+/// A `.log.deleted` file that stays this long outlasts the checkpoint that lists its segment.
+pub(crate) const DELETED_NAME_MS: u64 = 60_000;
+
 /// The deletions that a log has yet to start or finish.
 #[derive(Debug, Default)]
 pub(crate) struct Deletions {
@@ -28,6 +31,8 @@ pub(crate) struct Deletions {
     pub(super) is_drop_waiting: bool,
     /// The name to give a deleted log's directory once no operation is in flight.
     pub(super) renamed_directory: Option<PathBuf>,
+    /// Whether other replicas would follow this log's start.
+    pub(super) is_replicated: bool,
     /// The marker for which the deletions of a tiered log wait.
     pub(crate) start_marker: StartMarker,
     /// The size of the segments that were dropped since no file was last waiting for its removal.
@@ -39,9 +44,26 @@ pub(crate) struct Deletions {
 #[derive(Debug)]
 struct Delayed {
     deadline: Mono,
+    /// An empty file takes its place from the deadline until this time, if that is later.
+    name_deadline: Mono,
     path: PathBuf,
     /// Whether an empty file has taken its place.
     is_emptied: bool,
+}
+
+impl Delayed {
+    const fn until(deadline: Mono, path: PathBuf) -> Self {
+        Self { deadline, name_deadline: deadline, path, is_emptied: false }
+    }
+
+    /// Starts to replace the file by an empty one. Truncating it instead would fail its readers.
+    fn empty<M>(&mut self, in_flight_ops: &mut InFlightOps, ops: &mut Vec<Op<M>>) {
+        if !std::mem::replace(&mut self.is_emptied, true) {
+            let token =
+                in_flight_ops.register(Pending::PlaceholderCreated { file: self.path.clone() });
+            ops.push(Op::Touch { token, path: deleted_path(&self.path) });
+        }
+    }
 }
 
 /// A request of retention by disk to drop the local copies of tiered segments.
@@ -89,8 +111,7 @@ impl Deletions {
     }
 
     /// Frees the space of the `.deleted` files before their delay is over. An empty file replaces
-    /// each `.log.deleted`, whose name shows recovery that the segment was not lost. Truncating it
-    /// instead would fail its readers.
+    /// each `.log.deleted`, whose name shows recovery that the segment was not lost.
     pub(super) fn free_early<M>(
         &mut self,
         now: Mono,
@@ -112,11 +133,8 @@ impl Deletions {
                 return false;
             }
 
-            if is_log && !file.is_emptied && file.deadline > now {
-                file.is_emptied = true;
-                let token =
-                    in_flight_ops.register(Pending::PlaceholderCreated { file: file.path.clone() });
-                ops.push(Op::Touch { token, path: deleted_path(&file.path) });
+            if is_log && file.deadline > now {
+                file.empty(in_flight_ops, ops);
             }
             true
         });
@@ -177,16 +195,26 @@ impl Deletions {
         debug_assert!(self.is_in_flight, "segment {base} was not being deleted");
         self.is_in_flight = false;
 
-        let deadline = now.plus_ms(spec.config.file_delete_delay_ms);
+        let config = &spec.config;
+        let deadline = now.plus_ms(config.file_delete_delay_ms);
+        // Recovery takes the first segments of such a log for lost unless their names remain.
+        let keeps_name = self.is_replicated && !config.cleanup_compact && config.tier.is_none();
+        let name_deadline = if keeps_name { now.plus_ms(DELETED_NAME_MS) } else { deadline };
+
         for suffix in SEGMENT_SUFFIXES {
             let path = spec.dir.join(file_name(base, suffix));
             match mode {
                 DeletionMode::Rename if suffix != LOG_SUFFIX => {
                     self.rename(path, deadline, in_flight_ops, ops);
                 }
-                // The `.log` file is already renamed, and an empty segment has no other file.
-                DeletionMode::Rename | DeletionMode::RenameEmpty => {
-                    self.schedule(deleted_path(&path), deadline);
+                // The `.log` file is already renamed.
+                DeletionMode::Rename => {
+                    let file = Delayed::until(deadline, deleted_path(&path));
+                    self.schedule(Delayed { name_deadline, ..file });
+                }
+                // An empty segment has no other file.
+                DeletionMode::RenameEmpty => {
+                    self.schedule(Delayed::until(deadline, deleted_path(&path)));
                 }
                 DeletionMode::Remove if suffix != LOG_SUFFIX => {
                     let token = in_flight_ops.register(Pending::Housekeeping);
@@ -213,16 +241,28 @@ impl Deletions {
         }
     }
 
-    /// Takes the next file whose delay is over. It frees the queue once that is empty.
-    pub(super) fn pop_due(&mut self, now: Mono) -> Option<PathBuf> {
-        match self.deadline() {
-            Some(deadline) if deadline <= now => self.delayed.pop_front().map(|file| file.path),
-            Some(_) => None,
-            None => {
-                self.delayed = VecDeque::new();
-                None
+    /// Takes the next file that must be removed, and empties the due files whose names must stay.
+    /// It frees the queue once that is empty.
+    pub(super) fn pop_due<M>(
+        &mut self,
+        now: Mono,
+        in_flight_ops: &mut InFlightOps,
+        ops: &mut Vec<Op<M>>,
+    ) -> Option<PathBuf> {
+        while let Some(mut file) = self.delayed.pop_front_if(|file| file.deadline <= now) {
+            if file.name_deadline <= now {
+                return Some(file.path);
             }
+
+            file.empty(in_flight_ops, ops);
+            file.deadline = file.name_deadline;
+            self.schedule(file);
         }
+
+        if self.delayed.is_empty() {
+            self.delayed = VecDeque::new();
+        }
+        None
     }
 
     /// Renames a file to `.deleted` and schedules its removal.
@@ -236,14 +276,14 @@ impl Deletions {
         let to = deleted_path(&from);
         let token = in_flight_ops.register(Pending::DeletedFileRenamed { file: from.clone() });
         ops.push(Op::Rename { token, from, to: to.clone() });
-        self.schedule(to, deadline);
+        self.schedule(Delayed::until(deadline, to));
     }
 
     /// Schedules a file's removal. It inserts in order, because the configured delay may have
     /// changed.
-    fn schedule(&mut self, path: PathBuf, deadline: Mono) {
-        let index = self.delayed.partition_point(|file| file.deadline <= deadline);
-        self.delayed.insert(index, Delayed { deadline, path, is_emptied: false });
+    fn schedule(&mut self, file: Delayed) {
+        let index = self.delayed.partition_point(|other| other.deadline <= file.deadline);
+        self.delayed.insert(index, file);
     }
 }
 

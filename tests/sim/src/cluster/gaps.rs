@@ -82,14 +82,11 @@ pub fn play(
     plant: Plant,
     report: Option<&mut dyn FnMut(&str)>,
 ) -> Result<u64, String> {
-    let mut terms = Parameters {
+    let terms = Parameters {
         plant,
         has_moves: false,
         ..Parameters::scripted(seed, REPLICAS, Scenario::Mixed)
     };
-    // A power failure may tear the checkpoint. A replica then truncates its log at the gap, or takes
-    // removed first segments for retention.
-    terms.is_synced &= !matches!(fault, Fault::LostEverywhere | Fault::RemovedStarts);
     let mut run = Run {
         cluster: Cluster::new(terms, report.is_some()),
         expected: Table::new(),
@@ -141,10 +138,12 @@ impl Run {
     }
 
     fn create_topic(&mut self, is_compacted: bool) -> Result<(), String> {
+        // A compacted log cannot tell missing first segments from deleted ones with a short delay.
+        let is_delay_short = !is_compacted && self.cluster.rng.chance_per_mille(500);
         let settings = [
             ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
             ("delete.retention.ms", "2000"),
-            ("file.delete.delay.ms", "60000"),
+            ("file.delete.delay.ms", if is_delay_short { "0" } else { "60000" }),
             ("internal.segment.bytes", "300"),
             ("min.cleanable.dirty.ratio", "0.01"),
             ("retention.ms", "-1"),

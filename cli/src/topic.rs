@@ -257,12 +257,17 @@ impl Create {
         };
         if self.preset.is_none() {
             return Ok((value, text));
-        } else if exists {
-            return Ok((value, format!("{text}, so the preset was not applied")));
         }
 
         let configs: BTreeMap<_, _> = self.config.iter().cloned().collect();
         let pairs: Vec<_> = configs.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        if exists {
+            let command = format!("millrace topic alter {name} --set {}", pairs.join(" --set "));
+            let text =
+                format!("{text}, so the preset was not applied; to apply it, run\n{command}");
+            return Ok((value, text));
+        }
+
         value["configs"] = json!(configs);
         Ok((value, format!("{text}: {}", pairs.join(" "))))
     }

@@ -208,6 +208,15 @@ impl Comparison<'_> {
             return false;
         }
 
+        // No crash removes a file and keeps later ones. All other segments may be newer than the
+        // inventory, so this does not depend on a comparison with them.
+        let is_removed = !self.has_file(loss.base, LOG_SUFFIX);
+        let was_listed = !self.inventory.is_exact && self.inventory.segment(loss.base).is_some();
+        let leaves_names = self.start_rule == StartRule::Strict && !self.is_compacted;
+        if is_at_start && is_removed && was_listed && leaves_names {
+            return true;
+        }
+
         let was_safe = self.was_safe(loss);
         // Retention may have deleted the first segments since an inexact inventory was taken.
         let is_conclusive =
@@ -218,7 +227,6 @@ impl Comparison<'_> {
 
         // Recovery finds other recent gaps by their offsets. A reboot may empty a file, but does
         // not remove it and keep its indexes, which are younger.
-        let is_removed = !self.has_file(loss.base, LOG_SUFFIX);
         let are_indexes_evidence = (is_removed && (is_at_start || self.is_compacted))
             || (self.is_compacted && self.inventory.has_all_writes);
         (was_safe || are_indexes_evidence) && self.files.has_only_indexes(loss.base)

@@ -304,7 +304,7 @@ impl Supervisor<'_> {
             return true;
         }
 
-        if self.replicas.take_checkpoint_due(self.lifecycle.checkpoint_bytes) {
+        if self.replicas.is_checkpoint_due(self.lifecycle.checkpoint_bytes) {
             self.begin_checkpoints();
         }
 

@@ -511,9 +511,9 @@ impl Replicas {
         self.publish_status(cx);
     }
 
-    /// Whether enough was written to justify a checkpoint of this size. If so, the count restarts.
+    /// Whether a checkpoint of this size should be written before its interval is over.
     #[inline]
-    pub(crate) fn take_checkpoint_due(&mut self, checkpoint_bytes: u64) -> bool {
-        self.recovered.take_checkpoint_due(checkpoint_bytes)
+    pub(crate) const fn is_checkpoint_due(&self, checkpoint_bytes: u64) -> bool {
+        self.recovered.is_checkpoint_due(checkpoint_bytes)
     }
 }

@@ -10,7 +10,7 @@ MUTANTS = [
            "follower.end? <= follower.log_start", "follower.end.or((@).then_some(0))? <= follower.log_start",
            test=("sim", "incomplete_replicas_are_repaired")),
     Mutant("start-moves-at-reboot", "removed first segments count as retention", "engine/src/log/recovery/lost.rs",
-           "|| has_other_copies)", "|| !@ && has_other_copies)", test=("sim", "incomplete_replicas_are_repaired")),
+           "if has_other_copies ||", "if !@ && has_other_copies ||", test=("sim", "incomplete_replicas_are_repaired")),
     Mutant("deleted-source", "a compaction swaps segments that were deleted", "engine/src/compaction/run.rs",
            "if !log.segments().has(target.", "if !@ && !log.segments().has(target.",
            test=("log", "compaction_ends_if_its_segments_are_deleted")),

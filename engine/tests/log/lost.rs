@@ -131,6 +131,27 @@ fn loss_after_the_last_checkpoint_does_not_truncate_the_only_copy() {
 }
 
 #[test]
+fn first_segments_that_were_sealed_after_the_last_checkpoint_are_lost_with_their_indexes() {
+    for is_same_boot in [true, false] {
+        let mut rig = Rig::new(small_segments());
+        let checkpoint = Some(rig.log.checkpoint());
+        fill(&mut rig);
+        rig.kill();
+
+        let start = base_offset_of(&rig.segment_names()[2]);
+        let is_removed =
+            |name: &String| name.starts_with('0') && name[..20] < *format!("{start:020}");
+        for name in rig.file_names().into_iter().filter(is_removed) {
+            rig.remove(&name);
+        }
+
+        rig.open(Opening { checkpoint, is_same_boot, guards_start: true, ..Opening::default() });
+        rig.run_for_ms(5_000);
+        assert_eq!(unreadable_offsets(&mut rig), Vec::from_iter((0..start).step_by(2)));
+    }
+}
+
+#[test]
 fn truncation_keeps_an_earlier_loss_and_ends_a_later_one() {
     let mut rig = filled_log(false);
     let lost = damage_segment(&mut rig, 1, None);

@@ -313,7 +313,10 @@ impl Replicas {
         });
 
         match self.partitions.get_mut(id) {
-            Some(partition) if is_new => self.wals.prepare_for_syncs(cx, partition),
+            Some(partition) if is_new => {
+                partition.unlisted_until = cx.now.mono.plus_ms(cx.setup.storage.checkpoint_ms);
+                self.wals.prepare_for_syncs(cx, partition);
+            }
             Some(partition) => self.wals.track_log(partition),
             None => debug_assert!(false, "{id:?} has just been added"),
         }

@@ -86,6 +86,8 @@ pub(crate) struct Partition {
     /// Whether the partition has work to do at the end of the turn.
     touched: bool,
     deadline: Option<Mono>,
+    /// Until this time, the log may be newer than the shard's checkpoint.
+    pub(super) unlisted_until: Mono,
     readiness: Readiness,
     /// Whether requests are rejected, because the log may have to continue at the end of the tier.
     pub(super) waits_for_tier: bool,
@@ -511,6 +513,7 @@ impl Partitions {
             committed_searches: Vec::new(),
             touched: false,
             deadline: None,
+            unlisted_until: Mono(0),
             readiness: Readiness::Opening,
             waits_for_tier: false,
             opening: opening.map(Box::new),
@@ -903,6 +906,8 @@ impl Replicas {
 
     /// Whether the shard's checkpoint is outdated. The call resets this.
     pub(crate) fn take_checkpoint_outdated(&mut self) -> bool {
+        self.partitions.is_changed |= self.recovered.on_checkpoint();
+
         // The topic tally reads the same flag, and must not miss the change.
         if self.partitions.is_changed {
             self.tallied.mark_outdated();

@@ -2,14 +2,14 @@
 //! next recovery would have.
 
 use bytes::Bytes;
-use millrace_engine::{Log, Offset, Opening, OtherReplicas, RecoveryReport};
+use millrace_engine::{Offset, Opening, OtherReplicas, RecoveryReport};
 use millrace_io::Mono;
 use tracing::info;
 
 use crate::logging::target;
 use crate::shard::context::{Context, Location, PartitionId, StartupState};
 use crate::shard::replicas::losses::may_be_shortened;
-use crate::shard::replicas::{RECOVERY_PROGRESS_MS, Replicas, Timer};
+use crate::shard::replicas::{Partition, RECOVERY_PROGRESS_MS, Replicas, Timer};
 
 /// A checkpoint is written early once recovery would have to read this many bytes, and at least
 /// [`CHECKPOINT_MULTIPLE`] times the checkpoint's size.
@@ -31,25 +31,37 @@ pub(super) struct Recovered {
     truncated_logs: u64,
     truncated_bytes: u64,
     restored: u64,
-    /// The weighted bytes that were written since the last early checkpoint.
+    /// The weighted bytes that were written since the last checkpoint.
     work_bytes: u64,
+    /// Whether a replicated log has a sealed segment, and may not be in any checkpoint.
+    has_unlisted_segment: bool,
 }
 
 impl Recovered {
-    pub(super) fn record_write(&mut self, log: &Log, chunks: &[Bytes]) {
+    pub(super) fn record_write(&mut self, now: Mono, partition: &mut Partition, chunks: &[Bytes]) {
+        let log = &partition.log;
         let bytes = chunks.iter().map(Bytes::len).sum::<usize>() as u64;
         self.work_bytes += if log.wants_wal() { bytes * SYNCED_WEIGHT } else { bytes };
+
+        // Recovery notices that first segments were removed only if a checkpoint lists the log.
+        if now < partition.unlisted_until && log.is_replicated() && log.segment_count() > 1 {
+            partition.unlisted_until = now;
+            self.has_unlisted_segment = true;
+        }
     }
 
-    /// Whether enough was written to justify a checkpoint of this size. If so, the count restarts.
+    /// Whether a checkpoint of this size should be written before its interval is over.
     #[inline]
-    pub(super) fn take_checkpoint_due(&mut self, checkpoint_bytes: u64) -> bool {
-        let work = &mut self.work_bytes;
-        let is_due = *work >= WORK_BYTES_MAX && *work >= checkpoint_bytes * CHECKPOINT_MULTIPLE;
-        if is_due {
-            *work = 0;
-        }
-        is_due
+    pub(super) const fn is_checkpoint_due(&self, checkpoint_bytes: u64) -> bool {
+        let work = self.work_bytes;
+        self.has_unlisted_segment
+            || work >= WORK_BYTES_MAX && work >= checkpoint_bytes * CHECKPOINT_MULTIPLE
+    }
+
+    /// Restarts the count, because a checkpoint begins. Returns whether a log is waiting for it.
+    pub(super) const fn on_checkpoint(&mut self) -> bool {
+        self.work_bytes = 0;
+        std::mem::replace(&mut self.has_unlisted_segment, false)
     }
 
     fn add(&mut self, opening: &Opening, report: &RecoveryReport) {

@@ -30,7 +30,7 @@ impl Replicas {
         let mut events = std::mem::take(&mut self.partitions.events);
         if let Some(partition) = self.partitions.slab.at_mut(slot) {
             if let Completion::Wrote { token, chunks, result } = &completion {
-                self.recovered.record_write(&partition.log, chunks);
+                self.recovered.record_write(cx.now.mono, partition, chunks);
 
                 // Waiting fetches are served from a copy of the append, which saves a file read.
                 let recent_appends = &mut self.partitions.recent_appends;

@@ -38,6 +38,8 @@ pub enum Fault {
     RemovedStarts,
     /// A node of a log without compaction reboots, and has lost all files of its first segment.
     RemovedStartOfOne,
+    /// A node crashes just after a new log has rolled, and loses all files of its first segments.
+    RemovedNewStart,
     /// A bit flips in any segment of the running leader.
     FlippedBit,
     /// A bit flips in a segment that only the other replicas go on to compact.
@@ -52,12 +54,13 @@ pub enum Fault {
 
 impl Fault {
     /// Every fault.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::LostSegment,
         Self::LostStart,
         Self::LostEverywhere,
         Self::RemovedStarts,
         Self::RemovedStartOfOne,
+        Self::RemovedNewStart,
         Self::FlippedBit,
         Self::FlippedBeforeCompaction,
         Self::BehindCompaction,
@@ -97,7 +100,10 @@ pub fn play(
 
     let is_compacted = match fault {
         Fault::LostSegment | Fault::FlippedBit => run.cluster.rng.chance_per_mille(500),
-        Fault::LostEverywhere | Fault::RemovedStarts | Fault::RemovedStartOfOne => false,
+        Fault::LostEverywhere
+        | Fault::RemovedStarts
+        | Fault::RemovedStartOfOne
+        | Fault::RemovedNewStart => false,
         Fault::FlippedBeforeCompaction
         | Fault::BehindCompaction
         | Fault::BehindOverwrites
@@ -106,7 +112,7 @@ pub fn play(
     };
     run.create_topic(is_compacted)?;
     (0..22).try_for_each(|key| run.write(key, Some(0)))?;
-    run.cluster.run(5 * SECOND)?;
+    run.cluster.pause(if fault == Fault::RemovedNewStart { 200 } else { 5_000 })?;
 
     let injected = run.inject(fault, is_compacted);
     let result = injected.and_then(|()| run.until("all replicas are complete", Run::is_complete));
@@ -215,6 +221,12 @@ impl Run {
             Fault::LostStart => self.lose_start(),
             Fault::RemovedStarts => self.remove_starts()?,
             Fault::RemovedStartOfOne => self.remove_start_of_one()?,
+            Fault::RemovedNewStart => {
+                // The first node may be the only controller.
+                self.cluster.nodes[1].kill(self.cluster.now + SECOND);
+                let sealed = self.segments(1).len().saturating_sub(1);
+                self.remove_first_segments(1, sealed);
+            }
             Fault::LostEverywhere => {
                 let may_shorten = true;
                 // Each node loses a different segment, so that every record survives somewhere.

@@ -16,6 +16,7 @@ pub mod server;
 pub mod setup;
 pub mod shard;
 pub mod shard_loads;
+pub mod shared_limits;
 pub mod startup;
 pub mod telemetry;
 pub mod token_keys;

@@ -503,6 +503,7 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
                 .and_then(|member| tls.get(&member.to_controllers.listener).cloned()),
             token_keys: names().map(|name| token_keys.get(name).cloned()).collect(),
             replication_use: Arc::default(),
+            limits: Arc::default(),
             descriptors: Arc::new(Descriptors::new(sys::open_files_max(), shards)),
             allows_hold_down: Arc::default(),
             shard_loads: Arc::new(ShardLoads::new(shards, ShardLoads::HANDOFF_NS)),

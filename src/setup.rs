@@ -241,6 +241,8 @@ pub struct SharedState {
     pub token_keys: token_keys::Listeners,
     /// The recent traffic of throttled replicas. All shards add to it.
     pub replication_use: Arc<ReplicationUse>,
+    /// The rates and budgets that settings give to the whole node.
+    pub limits: Arc<crate::shared_limits::SharedLimits>,
     /// The budget of file descriptors.
     pub descriptors: Arc<crate::descriptors::Descriptors>,
     /// Whether the cluster can spare this node after a stall. Shard 0 sets it for the watchdog.

@@ -33,6 +33,7 @@ mod completion;
 pub mod deadlines;
 mod file;
 mod op;
+pub mod rate;
 pub mod recycle;
 pub mod reread;
 pub mod slab;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use millrace_io::budget::{Budget, Reservation};
+use millrace_io::rate::RateLimiter;
 
 use crate::task::Io;
 
@@ -96,32 +97,25 @@ pub struct Quota(Arc<QuotaState>);
 #[derive(Debug, Default)]
 struct QuotaState {
     bytes_per_second: AtomicU64,
-    /// The monotonic time in nanoseconds until which the rate is used up.
-    used_until: AtomicU64,
+    limiter: RateLimiter,
 }
 
 impl Quota {
     /// Changes the limit. Transfers that are waiting for the old limit continue within a second.
     pub fn set_rate(&self, bytes_per_second: u64) {
-        if self.0.bytes_per_second.swap(bytes_per_second, Ordering::Relaxed) != bytes_per_second {
-            self.0.used_until.store(0, Ordering::Relaxed);
-        }
+        self.0.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
     }
 
     /// Waits until `bytes` may be transferred.
     pub(crate) async fn take(&self, io: &Io, bytes: u32) {
         let current_rate = || self.0.bytes_per_second.load(Ordering::Relaxed);
         let rate = current_rate();
-        // A rate of zero means that there is no limit.
-        let transfer_ns = (u64::from(bytes) * 1_000_000_000).checked_div(rate).unwrap_or(0);
-        if transfer_ns == 0 {
+        // A rate of zero means that there is no limit, and less than a nanosecond is not counted.
+        if rate == 0 || u64::from(bytes) * 1_000_000_000 < rate {
             return;
         }
 
-        // The transfer reserves the next free period, and waits for its start. Idle time is not
-        // saved up.
-        self.0.used_until.fetch_max(io.now().mono.0, Ordering::Relaxed);
-        let start = self.0.used_until.fetch_add(transfer_ns, Ordering::Relaxed);
+        let start = self.0.limiter.reserve(io.now().mono, rate, bytes.into()).0;
         // A change of the rate ends the wait, and is noticed within a second.
         while io.now().mono.0 < start && current_rate() == rate {
             io.sleep((start - io.now().mono.0).div_ceil(1_000_000).min(1_000)).await;

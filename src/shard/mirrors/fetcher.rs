@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::Mono;
+use millrace_io::rate::RateLimiter;
 use millrace_net::fetch_response::{ReplicaData, ReplicaResponse, TOPIC_IDS_FROM};
 use millrace_net::fetch_session::ClientSession;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest};
@@ -28,36 +29,26 @@ const REFRESH_MS: u64 = 500;
 
 pub(super) type Partitions = BTreeMap<PartitionId, Mirrored>;
 
-/// A token bucket for this shard's part of a mirror's throttle.
-#[derive(Clone, Copy, Debug, Default)]
+/// This shard's part of a mirror's throttle, which the controller assigns.
+#[derive(Debug, Default)]
 pub(super) struct Throttle {
     /// The bytes per second, or `None` if the mirror has no throttle.
     pub rate: Option<u64>,
-    /// What was fetched ahead of the rate at the time `at`, in thousandths of a byte.
-    debt: u64,
-    at: Mono,
+    limiter: RateLimiter,
 }
 
 impl Throttle {
     /// Returns how long the next fetch must wait, in ms.
-    fn wait_ms(&mut self, now: Mono) -> u64 {
-        let Some(rate) = self.rate else {
-            self.debt = 0;
-            return 0;
-        };
-
-        // The debt is in thousandths of a byte, so each millisecond repays `rate` of them.
-        let elapsed_ms = now.since(self.at) / 1_000_000;
-        self.at = self.at.plus_ms(elapsed_ms);
-        self.debt = self.debt.saturating_sub(rate.saturating_mul(elapsed_ms));
+    fn wait_ms(&self, now: Mono) -> u64 {
+        let Some(rate) = self.rate else { return 0 };
         // The wait is capped, because the rate may change in the meantime.
-        self.debt.checked_div(rate).unwrap_or(u64::MAX).min(RECHECK_MS.into())
+        (self.limiter.delay_ns(now, rate) / 1_000_000).min(RECHECK_MS.into())
     }
 
-    fn charge(&mut self, now: Mono, bytes: usize) {
-        // This pays off the debt up to now, before more is added.
-        self.wait_ms(now);
-        self.debt += bytes as u64 * 1_000;
+    fn charge(&self, now: Mono, bytes: usize) {
+        if let Some(rate) = self.rate {
+            self.limiter.charge(now, rate, bytes as u64);
+        }
     }
 }
 
@@ -159,7 +150,7 @@ impl Fetcher {
         &mut self,
         env: &mut Env<'_>,
         partitions: &mut Partitions,
-        throttle: &mut Throttle,
+        throttle: &Throttle,
     ) {
         self.wake_at = None;
         if !env.is_free(self.channel) {
@@ -284,7 +275,7 @@ impl Fetcher {
         &mut self,
         env: &mut Env<'_>,
         partitions: &mut Partitions,
-        throttle: &mut Throttle,
+        throttle: &Throttle,
         sent: InFlightRequest,
         frame: &Bytes,
     ) -> bool {

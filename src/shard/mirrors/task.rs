@@ -225,7 +225,7 @@ impl Task {
             self.fetchers.values_mut().filter(|fetcher| fetcher.wake_at.is_some()).collect();
         waiting.sort_by_key(|fetcher| fetcher.responded_at);
         for fetcher in waiting {
-            fetcher.run(env, &mut self.partitions, &mut self.throttle);
+            fetcher.run(env, &mut self.partitions, &self.throttle);
         }
         if self.tick_at > now {
             return;
@@ -475,7 +475,7 @@ impl Task {
             (SourceChannel::Fetch(node), event) => {
                 let Some(fetcher) = self.fetchers.get_mut(&node) else { return };
                 let partitions = &mut self.partitions;
-                let throttle = &mut self.throttle;
+                let throttle = &self.throttle;
                 let mut has_error = matches!(event, PeerEvent::Lost);
                 if let PeerEvent::Response(sent, frame) = event {
                     has_error = fetcher.on_response(env, partitions, throttle, sent, &frame);

@@ -56,9 +56,6 @@ struct Running {
 #[derive(Debug, Default)]
 pub(super) struct Compactions {
     running: Option<Running>,
-    /// The bytes read and written in excess of the rate limit, as of `owed_at`.
-    owed_bytes: u64,
-    owed_at: Mono,
     pace: Pace,
     /// The cached settings, with the offset of the image that they were read from.
     settings: Option<(i64, Settings)>,
@@ -159,17 +156,6 @@ impl Compactions {
             bytes_per_second: Some(rate).filter(|rate| *rate < u64::MAX),
         }
     }
-
-    /// Repays the bytes that `rate` has allowed since the last call, and returns how long it takes
-    /// to repay the rest, in ns.
-    fn throttle_delay_ns(&mut self, now: Mono, rate: u64) -> u64 {
-        let rate = u128::from(rate);
-        let paid = u128::from(now.since(self.owed_at)) * rate / 1_000_000_000;
-        let owed = u128::from(self.owed_bytes).saturating_sub(paid);
-        self.owed_bytes = u64::try_from(owed).unwrap_or(u64::MAX);
-        self.owed_at = now;
-        u64::try_from(owed * 1_000_000_000 / rate).unwrap_or(u64::MAX)
-    }
 }
 
 /// [`Compactions`] with the logs that it compacts, borrowed for one call.
@@ -226,17 +212,21 @@ impl CompactionsMut<'_> {
             self.schedule(cx.now.mono.plus_ms(1));
             return;
         }
-        self.step_or_wait(cx, slot);
+        self.step_or_wait(cx, slot, 0);
     }
 
-    /// Runs the next step as soon as the rate limit allows it.
-    fn step_or_wait(&mut self, cx: &mut Context, slot: u32) {
+    /// Charges the `bytes` of the previous step, and runs the next as soon as the rate allows it.
+    fn step_or_wait(&mut self, cx: &mut Context, slot: u32, bytes: u64) {
         let configured = self.state.settings(cx).bytes_per_second;
         let now = cx.now.mono;
-        let shards = u64::from(cx.setup.shards);
         let requests = cx.counters.requests.get();
-        let rate = self.state.pace.allowed(now, requests, configured, shards);
-        let wait_ns = self.state.throttle_delay_ns(now, rate);
+
+        let mut wait_ns = 0;
+        if let Some(rate) = self.state.pace.allowed(now, requests, configured) {
+            let limiter = &cx.setup.shared.limits.compaction_rate;
+            limiter.charge(now, rate, bytes);
+            wait_ns = limiter.delay_ns(now, rate);
+        }
 
         // A wait below the timer resolution is carried over. A long wait is split because the rate
         // limit may change.
@@ -362,11 +352,10 @@ impl CompactionsMut<'_> {
             }
         }
 
-        self.state.owed_bytes = self.state.owed_bytes.saturating_add(read + written);
         if let Some(running) = &mut self.state.running {
             running.is_stalled = false;
         }
-        self.step_or_wait(cx, slot);
+        self.step_or_wait(cx, slot, read + written);
     }
 
     fn on_compacted(&mut self, cx: &mut Context, slot: u32, report: CompactionReport) {

@@ -496,14 +496,21 @@ impl ScrubberMut<'_> {
         }
     }
 
-    /// Waits as long as the rate demands for `bytes`. Shards share the rate for their passes.
+    /// Waits as long as the rate demands for `bytes`. All shards share the rate.
     fn throttle(&mut self, cx: &Context, job: Job, bytes: u32) {
-        let shares = if job.is_of_pass { cx.setup.shards } else { 1 };
         let spare_rate =
             cx.saturated_disk_rate().map_or(u64::MAX, |rate| rate / 100 * SATURATED_PERCENT);
         let rate = cx.settings.scrub_bytes_per_second.min(spare_rate);
-        let ms = (u64::from(bytes) * u64::from(shares) * 1000).checked_div(rate).unwrap_or(0);
-        let ms = if self.is_repair(&job) { 0 } else { ms };
+        let limits = &cx.setup.shared.limits;
+        let limiter =
+            if job.is_of_pass { &limits.scrub_pass_rate } else { &limits.scrub_suspect_rate };
+
+        let mut ms = 0;
+        if rate > 0 && !self.is_repair(&job) {
+            limiter.charge(cx.now.mono, rate, bytes.into());
+            ms = limiter.delay_ns(cx.now.mono, rate) / 1_000_000;
+        }
+
         self.state.job = Some(job);
         self.wake_in(cx, ms.min(RETRY_MS));
     }

@@ -9,7 +9,6 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use millrace_io::Mono;
 use millrace_net::fetch_response::ReplicaData;
 use millrace_net::quota::{Rate, WindowConfig};
 use millrace_replication::controller::automatic_move;
@@ -27,20 +26,6 @@ pub struct ReplicationUse {
     led: Mutex<Rate>,
     followed: Mutex<Rate>,
     balanced: Mutex<Rate>,
-    /// The time up to which moves between log directories have used their rate.
-    moves_until: Mutex<Mono>,
-}
-
-impl ReplicationUse {
-    /// Reserves the next `ns` of the rate of moves, and returns when they begin.
-    pub(super) fn reserve_move(&self, now: Mono, ns: u64) -> Mono {
-        /// A move may catch up on this much time, which it loses in fsyncs and late timers.
-        const BURST_NS: u64 = 100_000_000;
-        let mut until = self.moves_until.lock().unwrap_or_else(PoisonError::into_inner);
-        let from = until.0.max(now.0.saturating_sub(BURST_NS));
-        *until = Mono(from + ns);
-        Mono(from)
-    }
 }
 
 /// The direction of a replication throttle.

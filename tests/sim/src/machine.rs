@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use millrace::descriptors::Descriptors;
+use millrace::metrics::counters::Counters;
 use millrace::metrics::report::ReportKind;
 use millrace::setup::{LogDir, Setup};
 use millrace::shard::{DiskSpace, MessageBatch, Shard};
@@ -73,6 +74,8 @@ pub struct Machine {
     ops: Vec<Op<MessageBatch>>,
     /// The number of shard turns so far.
     pub turns: u64,
+    /// The number of message batches that shards have sent to each other.
+    pub message_batches: u64,
     /// Whether a move has reached its last rename since this was reset.
     pub is_promoting: bool,
     /// The number of broker processes that have been started.
@@ -120,6 +123,7 @@ impl Machine {
             completions: Vec::new(),
             ops: Vec::new(),
             turns: 0,
+            message_batches: 0,
             is_promoting: false,
             incarnations: 0,
             descriptors_max: None,
@@ -207,6 +211,8 @@ impl Machine {
             self.violation = self.violation.take().or(violation);
         }
 
+        let batches = self.ops.iter().filter(|op| matches!(op, Op::MessageBatch { .. }));
+        self.message_batches += batches.count() as u64;
         self.is_promoting |= self.ops.iter().any(moves::is_promotion);
         self.world.submit(id, &mut self.ops);
         self.compare_groups_if_due(id);
@@ -365,6 +371,11 @@ impl Machine {
         let counters = self.shards.iter().map(|shard| Arc::new(shard.counters().into()));
         setup.shared.shard_counters = counters.collect();
         ReportKind::Health.build(&setup).findings
+    }
+
+    /// Returns the sum of a metric over all shards.
+    pub fn total(&self, metric: impl Fn(&Counters) -> u64) -> u64 {
+        self.shards.iter().map(|shard| metric(&shard.counters())).sum()
     }
 
     /// Asks the process to stop.

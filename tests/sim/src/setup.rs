@@ -160,6 +160,7 @@ pub fn setup(
             controller_tls: None,
             token_keys: Vec::new(),
             replication_use: Arc::default(),
+            limits: Arc::default(),
             descriptors: millrace::descriptors::Descriptors::new(None, shards).into(),
             // A free handoff makes the shards delegate even small batches.
             allows_hold_down: Arc::default(),

@@ -57,17 +57,16 @@ impl Pace {
         };
     }
 
-    /// Returns the current limit of one shard in bytes per second. `configured` is the operator's
-    /// limit for all `shards` together.
+    /// Returns the current limit of the node in bytes per second, or `None` if this shard is not
+    /// throttled. `configured` is the operator's limit.
     pub(super) fn allowed(
         &mut self,
         now: Mono,
         requests: u64,
         configured: Option<u64>,
-        shards: u64,
-    ) -> u64 {
+    ) -> Option<u64> {
         if let Some(rate) = configured {
-            return (rate / shards).max(1);
+            return Some(rate.max(1));
         }
 
         // Without a configured limit, compaction is throttled only while the request rate is high.
@@ -81,7 +80,7 @@ impl Pace {
         }
 
         self.was_throttled |= self.is_busy;
-        if self.is_busy { (BUSY_RATE << self.doublings) / shards } else { u64::MAX }
+        self.is_busy.then_some(BUSY_RATE << self.doublings)
     }
 }
 
@@ -96,12 +95,11 @@ mod tests {
         let mut pace = Pace::default();
         pace.begin(Mono(0), 1000, 1);
 
-        // While it is busy, each of the two shards gets half of `BUSY_RATE`.
-        assert_eq!(pace.allowed(Mono(MS), 1000, None, 2), 50_000_000, "nothing is known yet");
-        assert_eq!(pace.allowed(Mono(100 * MS), 1024, None, 2), u64::MAX, "240 a second");
-        assert_eq!(pace.allowed(Mono(150 * MS), 2024, None, 2), u64::MAX, "within a window");
-        assert_eq!(pace.allowed(Mono(200 * MS), 2024, None, 2), 50_000_000);
-        assert_eq!(pace.allowed(Mono(300 * MS), 2024, None, 2), u64::MAX);
+        assert_eq!(pace.allowed(Mono(MS), 1000, None), Some(BUSY_RATE), "nothing is known yet");
+        assert_eq!(pace.allowed(Mono(100 * MS), 1024, None), None, "240 a second");
+        assert_eq!(pace.allowed(Mono(150 * MS), 2024, None), None, "within a window");
+        assert_eq!(pace.allowed(Mono(200 * MS), 2024, None), Some(BUSY_RATE));
+        assert_eq!(pace.allowed(Mono(300 * MS), 2024, None), None);
     }
 
     #[test]
@@ -110,9 +108,9 @@ mod tests {
         pace.begin(Mono(0), 0, 1);
 
         for (ms, requests) in [(1, 0), (200, 100_000), (400, 100_000)] {
-            assert_eq!(pace.allowed(Mono(ms * MS), requests, Some(7_000), 2), 3_500);
+            assert_eq!(pace.allowed(Mono(ms * MS), requests, Some(7_000)), Some(7_000));
         }
-        assert_eq!(pace.allowed(Mono(500 * MS), 0, Some(0), 2), 1, "it never stands still");
+        assert_eq!(pace.allowed(Mono(500 * MS), 0, Some(0)), Some(1), "it never stands still");
     }
 
     #[test]
@@ -122,7 +120,7 @@ mod tests {
 
         for dirty in [100, 200, 300, 400, 500, 600, 700, 100, 100, 200] {
             pace.begin(Mono(0), 0, dirty);
-            allowed.push(pace.allowed(Mono(1), 0, None, 1) / BUSY_RATE);
+            allowed.push(pace.allowed(Mono(1), 0, None).unwrap() / BUSY_RATE);
         }
 
         assert_eq!(allowed, [1, 2, 4, 8, 16, 16, 16, 8, 4, 8]);

@@ -393,7 +393,6 @@ fn reserve(cx: &Context, wanted: u64) -> (Option<u32>, Mono) {
     }
 
     let bytes = wanted.min(rate.div_ceil(10)).min(PIECE_BYTES.into());
-    let from =
-        cx.setup.shared.replication_use.reserve_move(cx.now.mono, bytes * 1_000_000_000 / rate);
+    let from = cx.setup.shared.limits.move_rate.reserve(cx.now.mono, rate, bytes);
     (u32::try_from(bytes).ok(), from)
 }

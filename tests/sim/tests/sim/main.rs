@@ -19,6 +19,7 @@ mod placement;
 mod resumption;
 mod seeds;
 mod service;
+mod shards;
 mod single_broker;
 mod stops;
 mod tier;

@@ -1,0 +1,30 @@
+//! The limits that the shards of a node use together, so that one shard can use all of a limit.
+
+use millrace_io::rate::RateLimiter;
+
+/// Moves and compactions may catch up on this much time, which they lose in I/O and late timers.
+const BURST_MS: u32 = 100;
+
+/// The state of the limits whose sizes come from settings.
+#[derive(Debug)]
+pub struct SharedLimits {
+    /// The reads and writes of throttled compactions.
+    pub(crate) compaction_rate: RateLimiter,
+    /// The copies between log directories.
+    pub(crate) move_rate: RateLimiter,
+    /// The reads of the scrub's periodic passes.
+    pub(crate) scrub_pass_rate: RateLimiter,
+    /// The reads of suspect segments, which must not wait for the passes.
+    pub(crate) scrub_suspect_rate: RateLimiter,
+}
+
+impl Default for SharedLimits {
+    fn default() -> Self {
+        Self {
+            compaction_rate: RateLimiter::with_burst(BURST_MS),
+            move_rate: RateLimiter::with_burst(BURST_MS),
+            scrub_pass_rate: RateLimiter::default(),
+            scrub_suspect_rate: RateLimiter::default(),
+        }
+    }
+}

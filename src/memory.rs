@@ -62,7 +62,7 @@ pub struct ShardLimits {
     pub fetched: usize,
     /// The largest batch that the shard decompresses on its own thread.
     pub decompressed: usize,
-    /// The key map of compaction.
+    /// The part that the shard adds to the memory from which all compactions borrow their key maps.
     pub compaction: usize,
     /// The free buffers of each size class that are kept for reuse.
     pub free_per_class: usize,

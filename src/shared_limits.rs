@@ -1,5 +1,6 @@
 //! The limits that the shards of a node use together, so that one shard can use all of a limit.
 
+use millrace_io::budget::Budget;
 use millrace_io::rate::RateLimiter;
 
 /// Moves and compactions may catch up on this much time, which they lose in I/O and late timers.
@@ -8,6 +9,8 @@ const BURST_MS: u32 = 100;
 /// The state of the limits whose sizes come from settings.
 #[derive(Debug)]
 pub struct SharedLimits {
+    /// The key maps of running compactions. The shards set its size as they read the settings.
+    pub(crate) key_maps: Budget,
     /// The reads and writes of throttled compactions.
     pub(crate) compaction_rate: RateLimiter,
     /// The copies between log directories.
@@ -21,6 +24,7 @@ pub struct SharedLimits {
 impl Default for SharedLimits {
     fn default() -> Self {
         Self {
+            key_maps: Budget::new(0),
             compaction_rate: RateLimiter::with_burst(BURST_MS),
             move_rate: RateLimiter::with_burst(BURST_MS),
             scrub_pass_rate: RateLimiter::default(),

@@ -21,8 +21,8 @@ pub struct Budget(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    limit: usize,
-    /// The two atomics change only under the lock, and are read without it.
+    /// The atomics change only under the lock, and are read without it.
+    limit: AtomicUsize,
     used: AtomicUsize,
     has_wakeups: AtomicBool,
     queue: Mutex<Queue>,
@@ -65,7 +65,7 @@ impl Budget {
     /// Creates a budget of `limit` bytes.
     pub fn new(limit: usize) -> Self {
         Self(Arc::new(Shared {
-            limit,
+            limit: AtomicUsize::new(limit),
             used: AtomicUsize::new(0),
             has_wakeups: AtomicBool::new(false),
             queue: Mutex::default(),
@@ -75,7 +75,14 @@ impl Budget {
     /// Returns the size of the budget in bytes.
     #[inline]
     pub fn limit(&self) -> usize {
-        self.0.limit
+        self.0.limit.load(Ordering::Relaxed)
+    }
+
+    /// Changes the size of the budget. Reservations that are already granted stay valid.
+    pub fn set_limit(&self, limit: usize) {
+        let mut queue = self.lock();
+        self.0.limit.store(limit, Ordering::Relaxed);
+        self.grant_waiting(&mut queue);
     }
 
     /// Returns the total of the granted reservations.
@@ -259,6 +266,17 @@ mod tests {
 
         drop(first);
         assert!(large.is_granted() && !last.is_granted());
+    }
+
+    #[test]
+    fn a_higher_limit_grants_a_waiting_reservation() {
+        let budget = Budget::new(10);
+        let _held = budget.reserve(5, None);
+        let waiting = budget.reserve(6, None);
+        assert!(!waiting.is_granted());
+
+        budget.set_limit(11);
+        assert!(waiting.is_granted());
     }
 
     #[test]

@@ -44,6 +44,16 @@ pub(super) struct KeyTable {
     keys_max: usize,
 }
 
+impl MapRules {
+    /// Returns a size at which the table holds `keys` keys, or `bytes_max` if that is less.
+    pub fn bytes_for(&self, keys: u64) -> usize {
+        let keys = usize::try_from(keys).unwrap_or(usize::MAX);
+        let percent = usize::from(self.load_percent).clamp(1, GROW_AT_PERCENT);
+        let slots = keys.saturating_mul(100).div_ceil(percent).max(SLOTS_MIN);
+        slots.saturating_mul(SLOT_BYTES).min(self.bytes_max)
+    }
+}
+
 impl KeyTable {
     pub(super) fn new(rules: MapRules) -> Self {
         let slots_max = (rules.bytes_max / SLOT_BYTES).max(1);
@@ -211,6 +221,18 @@ fn rounds(state: &mut [u64; 4], count: u32) {
 mod tests {
     use super::*;
     use std::collections::BTreeMap;
+
+    #[test]
+    fn the_size_for_a_number_of_keys_has_room_for_them() {
+        for load_percent in [1, 50, 90, 95] {
+            let rules = MapRules { bytes_max: 1 << 30, load_percent, secret: (1, 2) };
+            for keys in [1, 45, 999, 100_000] {
+                let bytes_max = rules.bytes_for(keys as u64);
+                assert!(KeyTable::new(MapRules { bytes_max, ..rules }).has_room(keys));
+            }
+            assert_eq!(rules.bytes_for(u64::MAX), rules.bytes_max);
+        }
+    }
 
     #[test]
     fn the_hash_is_siphash_of_128_bits() {

@@ -6,6 +6,10 @@
 //!   └────────┴───────────────────────────────────┘
 //! ```
 //!
+//! A compaction first borrows its key map from the node's budget, and waits for it in the order of
+//! arrival. It borrows enough for a distinct key at each dirty offset, so small compactions run
+//! concurrently and a large one gets all of the memory.
+//!
 //! A shard compacts one log at a time. The algorithm is in `engine/src/compaction`. Its CPU work
 //! runs on the process's background compute thread, and its I/O goes through the driver. As in
 //! Kafka, a log whose compaction failed is logged, counted and skipped until the next startup. A
@@ -17,6 +21,7 @@ pub(crate) mod pace;
 use std::collections::BTreeSet;
 
 use millrace_engine::{CompactionEvent, CompactionLimits, CompactionReport, MapRules};
+use millrace_io::budget::Reservation;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, ShardId};
 use tracing::{debug, error, warn};
@@ -33,6 +38,8 @@ use crate::shard::replicas::{ReplicaMessage, Timer};
 const STALL_MS: u64 = 60_000;
 /// The minimum size of the key map. Kafka does not start with a smaller one.
 const MAP_BYTES_MIN: usize = 1 << 20;
+/// The longest interval at which a shard checks whether its key map has been granted.
+const MAP_CHECK_MS: u64 = 100;
 /// The bounds of one read. A step takes three round trips between the shard and the background
 /// thread, which should cost less than the step itself. A step that must be waited for should take
 /// about a millisecond.
@@ -50,12 +57,24 @@ struct Running {
     /// When its latest step began.
     step_started_at: Mono,
     is_stalled: bool,
+    _key_map: Reservation,
+}
+
+/// The log that is compacted next.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    id: PartitionId,
+    slot: u32,
+    /// The length of the dirty range, which bounds the number of its keys.
+    dirty_offsets: u64,
 }
 
 /// The compaction state of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Compactions {
     running: Option<Running>,
+    /// The key map for which the next compaction waits, with the log for which it was sized.
+    awaited_map: Option<(PartitionId, Reservation)>,
     pace: Pace,
     /// The cached settings, with the offset of the image that they were read from.
     settings: Option<(i64, Settings)>,
@@ -122,15 +141,15 @@ impl Compactions {
 
         let settings = self.read_settings(cx);
         self.settings = Some((offset, settings));
+        cx.setup.shared.limits.key_maps.set_limit(settings.limits.map.bytes_max);
         settings
     }
 
     fn read_settings(&self, cx: &Context) -> Settings {
         let view = cx.view();
         let bytes = |name| usize::try_from(view.number(name)).unwrap_or(0);
-        let map_bytes =
-            bytes(setting!("log.cleaner.dedupe.buffer.size")) / usize::from(cx.setup.shards);
-        let map_bytes = map_bytes.min(cx.setup.shared.memory.shard.compaction);
+        let memory_bytes = cx.setup.shared.memory.shard.compaction * usize::from(cx.setup.shards);
+        let map_bytes = bytes(setting!("log.cleaner.dedupe.buffer.size")).min(memory_bytes);
         let percent = view
             .scaled(setting!("log.cleaner.io.buffer.load.factor"), 100)
             .clamp(1, u64::from(LOAD_PERCENT_MAX));
@@ -249,21 +268,50 @@ impl CompactionsMut<'_> {
         }
     }
 
-    /// Starts compacting the dirtiest log, or backs off if no log is eligible.
+    /// Starts compacting the dirtiest log once it has a key map, or backs off if no log is eligible.
     fn begin_next(&mut self, cx: &mut Context) {
         let settings = self.state.settings(cx);
+        let now = cx.now;
+        let next_check = now.mono.plus_ms(settings.backoff_ms.min(MAP_CHECK_MS));
+        if self.state.awaited_map.as_ref().is_some_and(|(_, key_map)| !key_map.is_granted()) {
+            self.schedule(next_check);
+            return;
+        }
+
+        let granted = self.state.awaited_map.take();
         let chosen = if settings.is_enabled { self.dirtiest(cx) } else { None };
-        let Some((id, slot)) = chosen else {
-            self.schedule(cx.now.mono.plus_ms(settings.backoff_ms));
+        let Some(Candidate { id, slot, dirty_offsets }) = chosen else {
+            self.schedule(now.mono.plus_ms(settings.backoff_ms));
             return;
         };
 
-        let now = cx.now;
+        // A log that has grown while it waited keeps its map, or it might wait forever.
+        let map_bytes = settings.limits.map.bytes_for(dirty_offsets);
+        let fitting =
+            granted.filter(|(sized_for, key_map)| *sized_for == id || key_map.bytes() >= map_bytes);
+        let key_map = match fitting {
+            Some((_, key_map)) => key_map,
+            None => cx.setup.shared.limits.key_maps.reserve(map_bytes, None),
+        };
+        if !key_map.is_granted() {
+            self.state.awaited_map = Some((id, key_map));
+            self.schedule(next_check);
+            return;
+        }
+
+        let mut limits = settings.limits;
+        limits.map.bytes_max = key_map.bytes();
         if let Some(partition) = self.partitions.at_mut(slot)
-            && partition.log.begin_compaction(now, settings.limits, &mut cx.ops)
+            && partition.log.begin_compaction(now, limits, &mut cx.ops)
         {
-            let running =
-                Running { id, slot, since: now.mono, step_started_at: now.mono, is_stalled: false };
+            let running = Running {
+                id,
+                slot,
+                since: now.mono,
+                step_started_at: now.mono,
+                is_stalled: false,
+                _key_map: key_map,
+            };
             self.state.running = Some(running);
             cx.counters.compaction_running.set(1);
             let dirty_bytes = cx.counters.compaction_dirty_bytes.get();
@@ -276,9 +324,9 @@ impl CompactionsMut<'_> {
     }
 
     /// Returns the log with the highest dirty ratio among those that are dirty enough or overdue.
-    /// The result has its id and its slot. The search also updates the gauges of dirty data.
-    fn dirtiest(&mut self, cx: &Context) -> Option<(PartitionId, u32)> {
-        let mut best: Option<(u64, PartitionId, u32)> = None;
+    /// The search also updates the gauges of dirty data.
+    fn dirtiest(&mut self, cx: &Context) -> Option<Candidate> {
+        let mut best: Option<(u64, Candidate)> = None;
         let mut ppm_max = 0;
         let mut dirty_bytes = 0_u64;
         for (slot, partition) in self.partitions.iter_slots() {
@@ -291,16 +339,17 @@ impl CompactionsMut<'_> {
             dirty_bytes = dirty_bytes.saturating_add(cleanable.dirty_bytes);
 
             let is_wanted = cleanable.is_dirty_enough || cleanable.is_overdue;
-            let is_better = best.is_none_or(|(best_ppm, ..)| ppm > best_ppm);
+            let is_better = best.is_none_or(|(best_ppm, _)| ppm > best_ppm);
             if is_wanted && is_better && !self.state.uncleanable.contains(&partition.id) {
-                best = Some((ppm, partition.id, slot));
+                let dirty_offsets = cleanable.end.0.abs_diff(cleanable.first_dirty.0);
+                best = Some((ppm, Candidate { id: partition.id, slot, dirty_offsets }));
             }
         }
 
         cx.counters.compaction_dirty_percent_max.set(ppm_max / 10_000);
         cx.counters.compaction_dirty_bytes.set(dirty_bytes);
         debug!(target: target::CLEANER, dirty_bytes, found = best.is_some(), "searched for a log to compact");
-        best.map(|(_, id, slot)| (id, slot))
+        best.map(|(_, candidate)| candidate)
     }
 
     /// Handles the events that logs emitted in this turn. Returns the logs whose compaction failed.

@@ -1,4 +1,4 @@
-//! One compaction may use the whole rate of its node.
+//! One compaction may use the whole key map and the whole rate of its node.
 
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_sim::machine::Machine;
@@ -61,4 +61,30 @@ fn compactions_on_any_number_of_shards_together_reach_the_configured_rate() {
         let percent = moved_bytes(&machine) * 1_000 / elapsed_ms * 100 / RATE;
         assert!((80..170).contains(&percent), "{partitions} logs reach {percent}% of the rate");
     }
+}
+
+/// The simulated node has 2 MiB for key maps. These keys need more than half of that.
+const MANY_KEYS: u32 = 50_000;
+
+#[test]
+fn a_log_is_compacted_in_one_round_with_any_number_of_shards() {
+    let moved = [1, MANY_SHARDS].map(|shards| {
+        let mut machine = start(shards, &[]);
+        fill(&mut machine, 1, MANY_KEYS);
+
+        run_while(&mut machine, |machine| runs(machine) == 0);
+        moved_bytes(&machine)
+    });
+    assert_eq!(moved[0], moved[1]);
+}
+
+#[test]
+fn compactions_that_together_exceed_the_key_map_take_turns() {
+    let mut machine = start(2, &[("log.cleaner.io.max.bytes.per.second", "2000000")]);
+    fill(&mut machine, 2, MANY_KEYS);
+
+    run_while(&mut machine, |machine| {
+        assert!(machine.total(|counters| counters.compaction_running.get()) <= 1);
+        runs(machine) < 2
+    });
 }

@@ -189,7 +189,7 @@ pub struct ClientLimits {
     pub small_request_bytes_max: usize,
     /// `fetch.max.bytes`.
     pub fetch_bytes_max: u32,
-    /// `max.incremental.fetch.session.cache.slots`: the total for all shards.
+    /// `max.incremental.fetch.session.cache.slots`: the consumers' total for all shards.
     pub fetch_sessions_max: usize,
     /// The resolved addresses of the hosts in `max.connections.per.ip.overrides`.
     pub hosts: BTreeMap<String, Vec<IpAddr>>,

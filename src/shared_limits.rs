@@ -11,6 +11,8 @@ const BURST_MS: u32 = 100;
 pub struct SharedLimits {
     /// The key maps of running compactions. The shards set its size as they read the settings.
     pub(crate) key_maps: Budget,
+    /// The slots of consumers' fetch sessions. The shards set its size as they start.
+    pub(crate) session_slots: Budget,
     /// The reads and writes of throttled compactions.
     pub(crate) compaction_rate: RateLimiter,
     /// The copies between log directories.
@@ -25,6 +27,7 @@ impl Default for SharedLimits {
     fn default() -> Self {
         Self {
             key_maps: Budget::new(0),
+            session_slots: Budget::new(0),
             compaction_rate: RateLimiter::with_burst(BURST_MS),
             move_rate: RateLimiter::with_burst(BURST_MS),
             scrub_pass_rate: RateLimiter::default(),

@@ -302,7 +302,7 @@ fn join(first: &Broker, arguments: &[&str], brokers: [i32; 2]) -> (TempDir, Brok
 
 /// As in KAFKA-9137, consumers' sessions fill the cache.
 #[test]
-fn a_follower_gets_a_session_in_a_full_cache_and_the_evicted_one_leaves_no_waiter() {
+fn a_follower_gets_a_session_in_a_full_cache_and_evicts_no_consumer() {
     let arguments = ["--shards", "1", "--set=max.incremental.fetch.session.cache.slots=1"];
     let (_dir, leader) = start(&arguments);
     let mut consumer = leader.connect();
@@ -315,9 +315,9 @@ fn a_follower_gets_a_session_in_a_full_cache_and_the_evicted_one_leaves_no_waite
     await_waiters(&leader, 5);
 
     let _follower = join(&leader, &arguments, [1, 2]);
-    await_waiters(&leader, 1);
+    await_waiters(&leader, 6);
     let next = consumer.request(&FetchRequest { session_id, session_epoch: 1, ..full }, VERSION);
-    assert_eq!(next.unwrap().error_code, ErrorCode::FetchSessionIdNotFound.code());
+    assert_eq!(next.unwrap().error_code, 0);
 }
 
 /// This covers the scenario of KAFKA-9338.

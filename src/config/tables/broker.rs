@@ -401,7 +401,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "max.decompressed.message.bytes" Int Some("2147483639"), Between(1, 2_147_483_639), ClusterWide, Used,
         "Maximum decompressed size of a record in a compressed batch, in bytes.";
     "max.incremental.fetch.session.cache.slots" Int Some("1000"), AtLeast(0), ReadOnly, Used,
-        "Maximum number of fetch sessions.";
+        "Maximum number of consumers' fetch sessions. Followers have as many again on each shard.";
     "max.request.partition.size.limit" Int Some("2000"), AtLeast(1), ReadOnly, Used,
         "Maximum number of partitions in one DescribeTopicPartitions response.";
     "message.max.bytes" Int Some("1048588"), AtLeast(0), ClusterWide, Used,

@@ -9,6 +9,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Chunk, Mono, ShardId};
 
 use crate::shard::api::audit::is_audited;
+use crate::shard::api::handlers::fetch::SESSION_SWEEP_TIMER;
 use crate::shard::api::handlers::produce::deferred::VALIDATION_TIMER;
 use crate::shard::api::{Handler, handlers};
 use crate::shard::context::{
@@ -125,6 +126,7 @@ impl Handler<'_> {
                 self.on_admin_response(key, AdminResponse::Done, throttle_ms);
             }
             None if key == VALIDATION_TIMER => self.validate_deferred(),
+            None if key == SESSION_SWEEP_TIMER => self.sweep_sessions(),
             _ => {}
         }
     }

@@ -48,10 +48,16 @@ const NOT_DELIVERED: bool = false;
 const SPARE_PARTITIONS_MAX: usize = 8192;
 /// While memory is short, a session that holds some is closed after this time without a fetch.
 const UNUSED_SESSION_MS: u64 = 10_000;
+/// The interval at which a shard returns the slots of unused sessions to a node that has none left.
+const SESSION_SWEEP_MS: u64 = 10_000;
+/// The key of the timer for that. No request has it.
+pub(crate) const SESSION_SWEEP_TIMER: Key = Key { slot: u32::MAX, generation: 1 };
 
 /// A shard's fetch sessions, and the memory that its fetches reuse.
 pub(crate) struct Fetches {
     sessions: SessionCache,
+    /// Whether [`SESSION_SWEEP_TIMER`] is set.
+    is_sweep_scheduled: bool,
     #[expect(clippy::vec_box, reason = "the boxes are the allocations that are reused")]
     spare: Vec<Box<Subscription>>,
     spare_partitions: usize,
@@ -61,11 +67,19 @@ pub(crate) struct Fetches {
 
 impl Fetches {
     pub(crate) fn new(cx: &mut Context) -> Self {
-        // Sessions are stored among the parked requests, and must leave room for those.
-        let slots = cx.setup.limits.fetch_sessions_max / usize::from(cx.setup.shards);
-        let slots = slots.min(REQUESTS_MAX as usize / 2);
+        let node_slots = &cx.setup.shared.limits.session_slots;
+        node_slots.set_limit(cx.setup.limits.fetch_sessions_max);
+
+        // Sessions of both kinds are stored among the parked requests, and must leave room for those.
+        let slots = cx.setup.limits.fetch_sessions_max.min(REQUESTS_MAX as usize / 4);
         let sessions = SessionCache::new(slots, cx.id.0, cx.setup.shards, cx.random.u32());
-        Self { sessions, spare: Vec::new(), spare_partitions: 0, included: Vec::new() }
+        Self {
+            sessions: sessions.sharing(node_slots.clone()),
+            is_sweep_scheduled: false,
+            spare: Vec::new(),
+            spare_partitions: 0,
+            included: Vec::new(),
+        }
     }
 }
 
@@ -363,6 +377,26 @@ impl Handler<'_> {
             self.network.finish_request(fetch.to.client, fetch.to.frame_bytes);
             self.end_fetch(key, NOT_DELIVERED);
         }
+    }
+
+    /// Sets the timer that frees slots for other shards. A single shard evicts when it needs one.
+    fn schedule_session_sweep(&mut self) {
+        let fetches = &mut self.api.fetches;
+        if self.cx.setup.shards > 1
+            && !fetches.is_sweep_scheduled
+            && fetches.sessions.has_consumers()
+        {
+            fetches.is_sweep_scheduled = true;
+            self.set_deadline(self.cx.now.mono.plus_ms(SESSION_SWEEP_MS), SESSION_SWEEP_TIMER);
+        }
+    }
+
+    pub(crate) fn sweep_sessions(&mut self) {
+        self.api.fetches.is_sweep_scheduled = false;
+        for id in self.api.fetches.sessions.surplus(self.cx.now.mono) {
+            self.close_session(id);
+        }
+        self.schedule_session_sweep();
     }
 
     fn close_session(&mut self, id: i32) {

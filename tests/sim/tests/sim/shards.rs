@@ -1,6 +1,7 @@
 //! More shards must not make a node worse. These tests count the work of a node with many shards.
 
 mod compaction;
+mod fetches;
 
 use millrace_io::ListenerId;
 use millrace_net::Request;

@@ -95,9 +95,13 @@ impl Handler<'_> {
             }
         }
 
+        let is_full = fetch.kind == FetchKind::Full;
         self.end_fetch(key, super::DELIVERED);
-        if let Some(evicted) = evicted {
-            self.release_session(evicted);
+        if is_full {
+            if let Some(evicted) = evicted {
+                self.release_session(evicted);
+            }
+            self.schedule_session_sweep();
         }
     }
 

@@ -55,6 +55,7 @@ pub struct Memory {
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLimits {
     /// Above this total of requests without a response, each client gets an equal share of it.
+    /// Several shards lend half of it to each other.
     pub in_flight: usize,
     /// The data that paused connections have already received.
     pub received: usize,

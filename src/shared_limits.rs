@@ -1,7 +1,11 @@
 //! The limits that the shards of a node use together, so that one shard can use all of a limit.
 
+mod in_flight;
+
 use millrace_io::budget::Budget;
 use millrace_io::rate::RateLimiter;
+
+pub(crate) use self::in_flight::{InFlightLimit, InFlightPool};
 
 /// Moves and compactions may catch up on this much time, which they lose in I/O and late timers.
 const BURST_MS: u32 = 100;
@@ -13,6 +17,8 @@ pub struct SharedLimits {
     pub(crate) key_maps: Budget,
     /// The slots of consumers' fetch sessions. The shards set its size as they start.
     pub(crate) session_slots: Budget,
+    /// The room for requests without a response that shards have borrowed.
+    pub(crate) in_flight: InFlightPool,
     /// The reads and writes of throttled compactions.
     pub(crate) compaction_rate: RateLimiter,
     /// The copies between log directories.
@@ -28,6 +34,7 @@ impl Default for SharedLimits {
         Self {
             key_maps: Budget::new(0),
             session_slots: Budget::new(0),
+            in_flight: InFlightPool::default(),
             compaction_rate: RateLimiter::with_burst(BURST_MS),
             move_rate: RateLimiter::with_burst(BURST_MS),
             scrub_pass_rate: RateLimiter::default(),

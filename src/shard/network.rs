@@ -71,6 +71,7 @@ use crate::shard::network::scheduler::Scheduler;
 use crate::shard::network::screening::Screening;
 use crate::shard::network::token_logins::TokenLogin;
 use crate::shard::network::unsent::SharedResponse;
+use crate::shared_limits::InFlightLimit;
 
 /// The most connections on one shard. `max.connections` sets a lower limit.
 const CLIENTS_MAX: u32 = 1 << 20;
@@ -101,6 +102,8 @@ enum Timer {
     HeldReplies,
     /// Requests that did not fit in a turn get the next one.
     Congestion,
+    /// The room for requests that the shard no longer needs is returned.
+    InFlightLoan,
     /// Connections that hold memory are checked for progress.
     StalledClients,
     /// A channel to another node reconnects or times out.
@@ -205,6 +208,9 @@ pub(crate) struct Network {
     watches_for_stalls: bool,
     /// The size of all requests that were received and have no response yet.
     request_bytes: usize,
+    /// The limit of `request_bytes`. [`Timer::InFlightLoan`] is set while it is a borrower.
+    in_flight_limit: InFlightLimit,
+    loan_deadline: Option<Mono>,
     /// The connections in `clients` that are not admitted.
     screenings: BTreeMap<ConnectionId, Screening>,
     /// The connection limits and the placement of connections (shard 0 only).
@@ -249,6 +255,8 @@ impl Network {
             shared_response: None,
             watches_for_stalls: false,
             request_bytes: 0,
+            in_flight_limit: InFlightLimit::new(setup.shared.memory.shard.in_flight, setup.shards),
+            loan_deadline: None,
             screenings: BTreeMap::new(),
             acceptor: (cx.id == ShardId(0)).then(|| Acceptor::new(cx)),
             limiter_deadline: None,
@@ -331,6 +339,7 @@ impl Network {
             Timer::HeldReplies => self.release_held_replies(),
             // Every turn runs waiting requests.
             Timer::Congestion => {}
+            Timer::InFlightLoan => self.on_loan_due(cx),
             Timer::StalledClients => self.check_for_stalls(cx),
             Timer::Channel(channel) => self.on_channel_due(cx, channel),
             Timer::TlsShutdown(socket) => {

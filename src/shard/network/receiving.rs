@@ -3,7 +3,8 @@
 //! Three limits apply to clients, and none applies to nodes:
 //!
 //! - While a shard has too many request bytes without a response, a connection is read only while
-//!   it has at most an equal share of the limit. It never waits for another connection.
+//!   it has at most an equal share of the limit. It never waits for another connection. A busy
+//!   shard first borrows room from the others (`shared_limits/in_flight.rs`).
 //! - In a cluster, a connection has no more in flight than it completes in about two seconds
 //!   (`receiving/window.rs`).
 //! - A large frame is received only into reserved memory, which grows as the frame arrives unless
@@ -20,7 +21,7 @@ use millrace_net::Connection;
 pub(super) use self::window::RequestWindow;
 use crate::metrics::backpressure::Resource;
 use crate::shard::context::Context;
-use crate::shard::network::{Network, NetworkMessage};
+use crate::shard::network::{Network, NetworkMessage, Timer};
 
 /// A connection whose outstanding requests are this small is always read, so that the broker
 /// notices when a client with a long poll disconnects.
@@ -38,6 +39,8 @@ const PIECE_CHECKS_MAX: u32 = 10;
 const FRAME_CHECKS_MAX: u32 = 600;
 /// A new connection that has waited for this long no longer gets a trial, in ms.
 const TRIAL_MS: u64 = 5_000;
+/// The interval at which a shard returns the borrowed room that it no longer needs, in ms.
+const LOAN_CHECK_MS: u64 = 100;
 
 /// How quickly a connection delivered its previous large frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -152,21 +155,17 @@ impl Network {
     /// after all completions.
     #[inline]
     pub(super) fn update_receiving(&mut self, cx: &mut Context, key: Key) {
-        let client_count = self.clients.len();
+        let (limit, _) = in_flight_limit(cx, self.in_flight_limit.bytes());
+        let must_drain = self.request_bytes > limit && self.exceeds_share(cx, key);
+
         let Some(client) = self.clients.get_mut(key) else { return };
         let was_paused = client.connection.is_paused();
-
-        // The share is in bytes, or producers with 1 MB batches would starve those with 16 KiB.
-        let (limit, resource) = in_flight_limit(cx);
-        let must_drain = self.request_bytes > limit
-            && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / client_count)
-            && !client.is_node;
         let mut may_receive =
             !must_drain && client.throttled_until.is_none() && !client.is_saturated();
 
         if must_drain && !was_paused {
             cx.counters.connections_paused.add(1);
-            cx.report_backpressure(resource);
+            cx.report_backpressure(in_flight_limit(cx, self.in_flight_limit.bytes()).1);
         }
 
         if self.request_bytes > WINDOWS_FROM_BYTES && cx.has_peers && !client.is_node {
@@ -186,12 +185,39 @@ impl Network {
         }
     }
 
+    /// Borrows room for a shard that is above its limit. Returns whether it is still above, and the
+    /// connection is a client's with more than an equal share.
+    #[cold]
+    fn exceeds_share(&mut self, cx: &Context, key: Key) -> bool {
+        self.adjust_loan(cx);
+        let (limit, _) = in_flight_limit(cx, self.in_flight_limit.bytes());
+        let Some(client) = self.clients.get(key) else { return false };
+
+        // The share is in bytes, or producers with 1 MB batches would starve those with 16 KiB.
+        self.request_bytes > limit
+            && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / self.clients.len())
+            && !client.is_node
+    }
+
+    fn adjust_loan(&mut self, cx: &Context) {
+        self.in_flight_limit.adjust(&cx.setup.shared.limits.in_flight, self.request_bytes);
+        if self.in_flight_limit.is_borrower() && self.loan_deadline.is_none() {
+            let deadline = Some(cx.now.mono.plus_ms(LOAN_CHECK_MS));
+            self.deadlines.reset(&mut self.loan_deadline, deadline, Timer::InFlightLoan);
+        }
+    }
+
+    pub(super) fn on_loan_due(&mut self, cx: &Context) {
+        self.loan_deadline = None;
+        self.adjust_loan(cx);
+    }
+
     fn set_receiving(&mut self, cx: &mut Context, key: Key, may_receive: bool) {
         let Some(client) = self.clients.get_mut(key) else { return };
         if may_receive {
             if client.window.end_pause(cx.now.mono) {
                 cx.counters.connections_paused.add(1);
-                cx.report_backpressure(in_flight_limit(cx).1);
+                cx.report_backpressure(in_flight_limit(cx, self.in_flight_limit.bytes()).1);
             }
             client.drive(key, &mut self.active_tls, &mut cx.ops, |connection, ops| {
                 connection.resume(&cx.pool, ops);
@@ -236,8 +262,7 @@ impl Network {
 
 /// Returns the shard's limit of request bytes without a response, and the resource that sets it.
 #[inline]
-fn in_flight_limit(cx: &Context) -> (usize, Resource) {
-    let memory_bytes = cx.setup.shared.memory.shard.in_flight;
+fn in_flight_limit(cx: &Context, memory_bytes: usize) -> (usize, Resource) {
     let Some(rate) = cx.saturated_disk_rate() else {
         return (memory_bytes, Resource::InFlightRequests);
     };

@@ -2,6 +2,7 @@
 
 mod compaction;
 mod fetches;
+mod producers;
 
 use millrace_io::ListenerId;
 use millrace_net::Request;

@@ -4,6 +4,7 @@ mod in_flight;
 
 use millrace_io::budget::Budget;
 use millrace_io::rate::RateLimiter;
+use millrace_net::quota::SharedRates;
 
 pub(crate) use self::in_flight::{InFlightLimit, InFlightPool};
 
@@ -19,6 +20,8 @@ pub struct SharedLimits {
     pub(crate) session_slots: Budget,
     /// The room for requests without a response that shards have borrowed.
     pub(crate) in_flight: InFlightPool,
+    /// What each client has recently used of its quotas.
+    pub(crate) client_rates: SharedRates,
     /// The reads and writes of throttled compactions.
     pub(crate) compaction_rate: RateLimiter,
     /// The copies between log directories.
@@ -35,6 +38,7 @@ impl Default for SharedLimits {
             key_maps: Budget::new(0),
             session_slots: Budget::new(0),
             in_flight: InFlightPool::default(),
+            client_rates: SharedRates::default(),
             compaction_rate: RateLimiter::with_burst(BURST_MS),
             move_rate: RateLimiter::with_burst(BURST_MS),
             scrub_pass_rate: RateLimiter::default(),

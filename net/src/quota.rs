@@ -6,8 +6,8 @@
 //! - [`Rate`] measures usage over a sliding window of samples, as Kafka does.
 //! - [`Buckets`] holds the token buckets for partition creation and deletion, which happen in one
 //!   place.
-//! - [`Meters`] holds one shard's [`Rate`] for each limited client. Usage on other shards arrives
-//!   as [`Usage`] and counts like local usage.
+//! - [`Meters`] holds one shard's meter for each limited client. The meters of a client on all
+//!   shards record into one [`Rate`] of [`SharedRates`].
 //!
 //! All arithmetic uses integers, with limits in millionths of a unit per second, so that throttle
 //! times are reproducible. Source: KIP-13, KIP-55, KIP-124, KIP-219, KIP-599.
@@ -16,12 +16,14 @@ mod bucket;
 mod meters;
 mod rate;
 mod rules;
+mod shared_rates;
 mod spent;
 
 pub use bucket::{Buckets, DebtPolicy, Overdrawn};
 pub use meters::{METERS_MAX, Meters, Usage};
 pub use rate::{Rate, WindowConfig};
 pub use rules::{EntityName, Limit, Rules};
+pub use shared_rates::SharedRates;
 pub use spent::{QuotaEntity, UsageTotals};
 
 /// The names by which quotas apply to a client.

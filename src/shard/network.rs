@@ -44,14 +44,12 @@ pub(crate) use scheduler::{TURN_NS, request_work_ns};
 pub(crate) use shard_addresses::{ListenerView, led_here};
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::REQUESTS_MAX;
 use millrace_io::{Mono, ShardId, SocketId};
-use millrace_net::quota::Usage;
 use millrace_replication::{BrokerId, Principal};
 use millrace_tls::ChannelOps;
 
@@ -84,7 +82,7 @@ enum Timer {
     ConnectionLimiter,
     /// A connection that exceeds a limit has not been recognized as a node's in time.
     Screening(Key),
-    /// Quota usage is sent to the other shards.
+    /// The quota meters of idle clients are removed.
     Quotas,
     /// Quota usage is published to the admin port.
     QuotaUse,
@@ -122,8 +120,6 @@ pub(crate) enum NetworkMessage {
     IsNode(ConnectionId),
     /// Shard 0 has admitted or rejected a connection that the receiver is screening.
     RestrictionChanged(ConnectionId),
-    /// What the sender's clients used of their quotas since its last report.
-    QuotaUsage(Arc<[Usage]>),
     /// The memory for which this connection waits has been granted.
     Granted(Key),
     /// A broker that had been unreachable has responded on a new connection.
@@ -311,7 +307,6 @@ impl Network {
             NetworkMessage::IsNode(id) => self.on_node_connection(cx, id),
             NetworkMessage::RestrictionChanged(id) => self.apply_restriction(cx, id),
             NetworkMessage::OutageEnded => self.reconnect_silent_fetchers(cx),
-            NetworkMessage::QuotaUsage(usage) => self.on_quota_usage(cx, &usage),
             // The connection is resumed with the flush, after all completions of the turn.
             NetworkMessage::Granted(key) => self.flushable.push(key),
         }

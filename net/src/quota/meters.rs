@@ -1,9 +1,11 @@
-//! Tracks each client's usage on one shard, together with the usage that other shards report.
+//! Tracks each client's usage on one shard, and throttles it by its usage on all shards.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::rate::{Rate, WindowConfig};
+use super::rate::WindowConfig;
 use super::rules::{MatchedRule, Rules};
+use super::shared_rates::{SharedRate, SharedRates};
 use super::spent::{QuotaEntity, UsageTotals};
 use super::{Limit, QuotaClient, QuotaKind};
 
@@ -11,7 +13,7 @@ use super::{Limit, QuotaClient, QuotaKind};
 /// meter. A client that is idle for a window is removed.
 pub const METERS_MAX: usize = 65_536;
 
-/// A client's usage on one shard since that shard's last report.
+/// A client's usage since the last report, for [`Meters`] that do not share their rates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Usage {
     /// The kind of quota.
@@ -22,13 +24,19 @@ pub struct Usage {
     pub amount: i64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Meter {
-    rate: Rate,
+    rate: Arc<SharedRate>,
     /// The local usage that has not been reported to other shards.
     unreported: i64,
     /// The usage and throttling to report in metrics.
     spent: UsageTotals,
+}
+
+impl Meter {
+    fn new(rate: Arc<SharedRate>) -> Self {
+        Self { rate, unreported: 0, spent: UsageTotals::default() }
+    }
 }
 
 /// One shard's usage meters for all clients that have a quota.
@@ -37,6 +45,9 @@ pub struct Meters {
     config: WindowConfig,
     rules: [Rules; QuotaKind::ALL.len()],
     by_key: [BTreeMap<Box<str>, Meter>; QuotaKind::ALL.len()],
+    rates: SharedRates,
+    /// Whether other meters use `rates` too, so that no usage needs to be reported.
+    is_shared: bool,
     has_unreported_usage: bool,
     /// A buffer for lookup keys, reused to avoid an allocation per lookup.
     key: String,
@@ -46,6 +57,11 @@ impl Meters {
     /// Creates meters with this sampling window and no limits.
     pub fn new(config: WindowConfig) -> Self {
         Self { config, ..Self::default() }
+    }
+
+    /// Creates meters that throttle by the usage of all meters that have the same `rates`.
+    pub fn sharing(config: WindowConfig, rates: SharedRates) -> Self {
+        Self { rates, is_shared: true, ..Self::new(config) }
     }
 
     /// Takes the limits of one kind, so that they can be changed and set again.
@@ -87,23 +103,28 @@ impl Meters {
             self.key.push_str(SHARED);
         }
         if !meters.contains_key(self.key.as_str()) {
-            if amount == 0 {
+            // A shared rate may have usage from another shard.
+            if amount == 0 && !self.is_shared {
                 return 0;
             }
-            meters.insert(self.key.as_str().into(), Meter::default());
+            meters.insert(self.key.as_str().into(), Meter::new(self.rates.get(kind, &self.key)));
         }
         let Some(meter) = meters.get_mut(self.key.as_str()) else {
             debug_assert!(false, "the meter was just inserted");
             return 0;
         };
 
-        if amount != 0 {
-            meter.rate.record(&self.config, now_ms, amount);
+        if amount != 0 && !self.is_shared {
             meter.unreported = meter.unreported.saturating_add(amount);
-            meter.spent.add_usage(amount);
             self.has_unreported_usage = true;
         }
-        meter.rate.throttle_ms(&self.config, now_ms, rule.limit)
+
+        let mut rate = meter.rate.lock();
+        if amount != 0 {
+            rate.record(&self.config, now_ms, amount);
+            meter.spent.add_usage(amount);
+        }
+        rate.throttle_ms(&self.config, now_ms, rule.limit)
     }
 
     /// Records a throttle time in milliseconds that was sent to a client.
@@ -174,8 +195,9 @@ impl Meters {
             let meters = &mut self.by_key[usage.kind.index()];
             let has_meter = meters.contains_key(&usage.meter);
             let key = if has_meter || meters.len() < METERS_MAX { &usage.meter } else { SHARED };
-            let meter = meters.entry(key.into()).or_default();
-            meter.rate.record(&self.config, now_ms, usage.amount);
+            let new_meter = || Meter::new(self.rates.get(usage.kind, key));
+            let meter = meters.entry(key.into()).or_insert_with(new_meter);
+            meter.rate.lock().record(&self.config, now_ms, usage.amount);
         }
     }
 
@@ -186,7 +208,7 @@ impl Meters {
             meters.retain(|_, meter| {
                 meter.unreported != 0
                     || !meter.spent.is_zero()
-                    || !meter.rate.is_idle(&config, now_ms)
+                    || !meter.rate.lock().is_idle(&config, now_ms)
             });
         }
     }

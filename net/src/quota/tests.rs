@@ -137,6 +137,28 @@ fn usage_on_other_shards_counts_toward_the_limit() {
 }
 
 #[test]
+fn meters_that_share_their_rates_throttle_at_once_and_count_their_own_usage() {
+    let rates = SharedRates::default();
+    let [mut first, mut second] = [(); 2].map(|()| {
+        let mut rules = Rules::default();
+        rules.set(Absent, AnyOther, limit(1000.0));
+        let mut meters = Meters::sharing(CONFIG, rates.clone());
+        meters.set_rules(QuotaKind::Fetch, rules);
+        meters
+    });
+
+    assert_eq!(first.charge(QuotaKind::Fetch, client("u", "c"), 0, 15_000), 5_000);
+    assert_eq!(second.charge(QuotaKind::Fetch, client("u", "c"), 0, 0), 5_000);
+    assert_eq!(second.charge(QuotaKind::Fetch, client("u", "other"), 0, 0), 0);
+    assert_eq!((first.take_totals().len(), second.take_totals().len()), (1, 0));
+
+    for mut meters in [first, second] {
+        meters.sweep(20_000);
+        assert!(meters.is_empty());
+    }
+}
+
+#[test]
 fn clients_of_a_user_share_its_limit() {
     let mut rules = Rules::default();
     rules.set(Named("u"), Absent, limit(1000.0));

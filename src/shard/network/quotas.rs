@@ -4,9 +4,7 @@
 //! connection is not read for that long (KIP-219). A throttled Fetch returns no records. Nothing is
 //! counted if the image has no quotas, or for the connections of other nodes.
 //!
-//! A quota covers a client's connections on all shards. Every [`USAGE_EXCHANGE_MS`], each shard sends its
-//! usage to the others, which count it as their own. A client can therefore exceed its quota by at
-//! most what the other shards admit within [`USAGE_EXCHANGE_MS`], and later throttling makes up for that.
+//! A quota covers a client's connections on all shards, because their meters record into one rate.
 //!
 //! The arithmetic is in `millrace_net::quota`, and the controller stores the quotas.
 
@@ -15,10 +13,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use millrace_io::slab::Key;
-use millrace_io::{Mono, Op, ShardId, SocketId};
+use millrace_io::{Mono, Op, SocketId};
 use millrace_net::Connection;
 use millrace_net::quota::{
-    DebtPolicy, EntityName, Limit, METERS_MAX, Meters, QuotaClient, QuotaKind, Rate, Rules, Usage,
+    DebtPolicy, EntityName, Limit, METERS_MAX, Meters, QuotaClient, QuotaKind, Rate, Rules,
     WindowConfig,
 };
 use millrace_net::throttle::throttle_time_leads_from;
@@ -30,10 +28,8 @@ use crate::config::{View, setting};
 use crate::setup::Setup;
 use crate::shard::context::{Charge, Context};
 use crate::shard::network::reply::{ReplyTo, Request};
-use crate::shard::network::{Network, NetworkMessage, Timer};
+use crate::shard::network::{Network, Timer};
 
-/// The interval at which shards exchange quota usage, in ms.
-const USAGE_EXCHANGE_MS: u64 = 100;
 /// The interval at which the meters of idle clients are removed, in ms.
 const SWEEP_MS: u64 = 1_000;
 /// The number of request bytes that cost about as much to handle as the fixed cost of a request.
@@ -47,7 +43,6 @@ pub(crate) struct Quotas {
     /// True if any client quota is configured.
     pub(super) is_active: bool,
     timer: Option<Mono>,
-    sweep_at: Mono,
     /// The requests of this turn, which share its duration.
     turn_requests: Vec<TurnRequest>,
     turn_started: Mono,
@@ -79,10 +74,9 @@ impl Quotas {
             view.quota_window(setting!("quota.window.num"), setting!("quota.window.size.seconds"));
         Self {
             config,
-            meters: Meters::new(config),
+            meters: Meters::sharing(config, setup.shared.limits.client_rates.clone()),
             is_active: false,
             timer: None,
-            sweep_at: Mono(0),
             turn_requests: Vec::new(),
             turn_started: Mono(0),
             connections: Connections::default(),
@@ -221,7 +215,7 @@ impl Network {
     }
 
     fn set_quota_timer(&mut self, now: Mono) {
-        let at = now.plus_ms(USAGE_EXCHANGE_MS);
+        let at = now.plus_ms(SWEEP_MS);
         self.quotas.timer = Some(at);
         self.deadlines.add(at, Timer::Quotas);
         self.report_quota_use_soon(now);
@@ -426,35 +420,14 @@ impl Network {
         self.quotas.meters.has_limits(QuotaKind::Request)
     }
 
-    /// Sends this shard's usage to the other shards and removes the meters of idle clients.
-    pub(super) fn on_quotas_due(&mut self, cx: &mut Context) {
+    /// Removes the meters of idle clients.
+    pub(super) fn on_quotas_due(&mut self, cx: &Context) {
         let now = cx.now.mono;
         self.quotas.timer = None;
-
-        if self.quotas.meters.has_unreported_usage() {
-            let usage: Arc<[Usage]> = self.quotas.meters.take_unreported_usage().into();
-            for shard in (0..cx.setup.shards).map(ShardId) {
-                if shard != cx.id {
-                    cx.send(shard, NetworkMessage::QuotaUsage(Arc::clone(&usage)));
-                }
-            }
-        }
-
-        if now >= self.quotas.sweep_at {
-            self.quotas.meters.sweep(ms(now));
-            self.quotas.sweep_at = now.plus_ms(SWEEP_MS);
-        }
+        self.quotas.meters.sweep(ms(now));
 
         if !self.quotas.meters.is_empty() && !cx.is_stopping() {
             self.set_quota_timer(now);
-        }
-    }
-
-    /// Adds the usage that another shard reported.
-    pub(super) fn on_quota_usage(&mut self, cx: &Context, usage: &[Usage]) {
-        self.quotas.meters.add_remote_usage(ms(cx.now.mono), usage);
-        if self.quotas.timer.is_none() && !self.quotas.meters.is_empty() {
-            self.set_quota_timer(cx.now.mono);
         }
     }
 

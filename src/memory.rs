@@ -45,7 +45,7 @@ pub struct Memory {
     pub tier_uploads: Budget,
     /// The buffers of downloads from the object store.
     pub tier_downloads: Budget,
-    /// The memory for a batch that is too large for a shard. The node validates one at a time.
+    /// The memory for batches that are too large for a shard. It limits the number of workers.
     pub decompression_bytes: usize,
     /// The limits that each shard applies by itself.
     pub shard: ShardLimits,

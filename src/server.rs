@@ -28,7 +28,7 @@ use millrace_uring::{
 use tracing::{info, warn};
 
 use self::addresses::{AddressError, BindAddress};
-use self::cpus::{PinnedCpus, helper_threads};
+use self::cpus::{PinnedCpus, decompression_jobs, handshake_jobs, helper_threads};
 use self::directories::{Directories, DirectoryError};
 use self::keystores::ListenerTlsError;
 use self::token_keys::JwksError;
@@ -212,7 +212,7 @@ impl Server {
 
         let cpus = PinnedCpus::claim(shards, machine.cpus);
         let memory = Arc::new(memory::budgets(&loaded, shards));
-        let driver = driver_config(&loaded, shards, &cpus, &memory, &directories);
+        let driver = driver_config(&loaded, machine, shards, &cpus, &memory, &directories);
         let observations = Arc::new(Observations::new(&directories, shards));
         let launch = Arc::new(Launch {
             loaded,
@@ -284,6 +284,7 @@ impl Server {
 
 fn driver_config(
     loaded: &Loaded,
+    machine: &Machine,
     shards: u16,
     cpus: &PinnedCpus,
     memory: &Memory,
@@ -339,6 +340,9 @@ fn driver_config(
         log_dirs: directories.all().map(|dir| dir.path.clone()).collect(),
         metadata_dirs: directories.all().map(|dir| dir.path.join(METADATA_DIRECTORY)).collect(),
         helper_threads: helper_threads(shards, config.log_dirs.len()),
+        background_jobs: decompression_jobs(machine.cpus, memory.decompression_bytes),
+        request_jobs: decompression_jobs(machine.cpus, memory.decompression_bytes),
+        handshake_jobs: handshake_jobs(machine.cpus),
         stop_on_signals: true,
         send_buffer_bytes: bytes("socket.send.buffer.bytes", config.connections.send_buffer_bytes)
             .or(defaults.send_buffer_bytes),

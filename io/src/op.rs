@@ -239,7 +239,7 @@ pub enum Op<M> {
         details: Details,
     },
 
-    /// Runs a function in the background at low priority, one at a time per process. It is meant
+    /// Runs a function in the background at low priority, a few at a time per process. It is meant
     /// for work that takes milliseconds and is not urgent. Completes with
     /// [`crate::Completion::Computed`].
     Compute {

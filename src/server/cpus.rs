@@ -1,10 +1,11 @@
-//! How many file helper threads a broker has, and which CPUs its shards are pinned to.
+//! How many helper threads a broker has, and which CPUs its shards are pinned to.
 
 use std::net::Shutdown;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+use millrace_engine::validate::DECOMPRESSED_BYTES_MAX;
 use millrace_uring::sys;
 
 /// The file helper threads of each log directory: two for each shard and two more. Half of them may do
@@ -15,6 +16,18 @@ pub(super) fn helper_threads(shards: u16, log_dirs: usize) -> usize {
     /// Concurrent fsyncs share a journal commit, which a slow disk needs even with one shard.
     const THREADS_MIN: usize = 8;
     (2 * (usize::from(shards) + 1)).max(THREADS_MIN).min(THREADS_MAX / log_dirs.max(1)).max(2)
+}
+
+/// The number of TLS handshakes that are computed at a time: one for every two CPUs.
+pub(super) fn handshake_jobs(cpus: usize) -> usize {
+    (cpus / 2).clamp(1, 32)
+}
+
+/// The number of compaction steps that run at a time, and also of computations for requests: one for
+/// every four CPUs. Each may decompress a batch of the largest size, which must fit in `memory_bytes`.
+pub(super) fn decompression_jobs(cpus: usize, memory_bytes: usize) -> usize {
+    let affordable = memory_bytes / (2 * DECOMPRESSED_BYTES_MAX);
+    (cpus / 4).min(affordable).clamp(1, 16)
 }
 
 /// The CPUs that this broker's shards are pinned to. No other broker pins to them while this value lives.
@@ -87,6 +100,14 @@ mod tests {
         let counts =
             [(1, 1), (8, 1), (8, 32), (200, 1)].map(|(shards, dirs)| helper_threads(shards, dirs));
         assert_eq!(counts, [8, 18, 8, 256]);
+    }
+
+    #[test]
+    fn concurrent_jobs_grow_with_the_cpus_as_far_as_memory_allows() {
+        let cpus = [1, 2, 8, 16, 96];
+        assert_eq!(cpus.map(handshake_jobs), [1, 1, 4, 8, 32]);
+        assert_eq!(cpus.map(|cpus| decompression_jobs(cpus, 16 << 30)), [1, 1, 2, 4, 16]);
+        assert_eq!([128 << 20, 512 << 20].map(|bytes| decompression_jobs(96, bytes)), [1, 2]);
     }
 
     #[test]

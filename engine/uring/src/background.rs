@@ -1,16 +1,18 @@
 //! Background threads for low-priority work, such as the reads, writes and computations of
 //! compaction.
 //!
-//! Two threads share one queue, so that the work neither delays a shard nor starves:
+//! Pairs of threads share one queue, so that the work neither delays a shard nor starves:
 //!
 //! - The idle thread uses `SCHED_IDLE`. A shard that wakes preempts it immediately, whereas it
 //!   could wait several milliseconds for a thread of equal priority.
 //! - The nice thread takes over while the idle thread is starved, on a machine without idle time.
 //!   A running job cannot change threads, so the idle thread checks for idle time before each job.
 //!
-//! Work that a client waits for has a separate queue and thread, at the priority of the nice
+//! Work that a client waits for has a separate queue and threads, at the priority of the nice
 //! thread. In the shared queue it would wait behind writes to a slow disk, and for a long time on a
-//! busy machine. While that thread is starved, one at the priority of the shards takes over.
+//! busy machine. While those threads are starved, others at the priority of the shards take over.
+//!
+//! A queue has one pair of threads for each job that it runs at a time.
 //!
 //! The threads start with the helper threads. A thread started by a shard would inherit that
 //! shard's CPU affinity.
@@ -98,16 +100,23 @@ struct Queue {
     starved_until: Mono,
     /// Whether clients wait for these jobs.
     is_awaited: bool,
-    /// Whether the thread of normal priority is running a job. The preemptible thread then starts
-    /// none, because the memory budget allows for one job at a time.
-    is_normal_busy: bool,
+    /// The number of threads in each lane.
+    width: usize,
+    /// The number of jobs that are running.
+    running: usize,
     is_closing: bool,
 }
 
 impl Queue {
-    /// Returns the thread that should take the next job.
+    /// Returns whether a job is queued and may start. Awaited jobs never exceed the width, even as
+    /// the lane changes, because the memory budget allows for no more.
+    fn can_start(&self) -> bool {
+        !self.jobs.is_empty() && (!self.is_awaited || self.running < self.width)
+    }
+
+    /// Returns the kind of thread that should take the next job.
     fn lane(&self) -> Lane {
-        let is_starved = self.is_normal_busy || sys::mono() < self.starved_until;
+        let is_starved = sys::mono() < self.starved_until;
         match (self.is_awaited, is_starved) {
             (false, false) => Lane::Idle,
             (false, true) => Lane::Nice,
@@ -117,7 +126,7 @@ impl Queue {
     }
 }
 
-/// Identifies a background thread.
+/// A kind of background thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lane {
     Idle = 0,
@@ -127,22 +136,29 @@ enum Lane {
 }
 
 impl Background {
-    /// Starts the idle thread and the nice thread.
-    pub(crate) fn start(pool: BufferPool) -> io::Result<Self> {
-        containment::install();
-        let shared = Arc::new(Shared::new(pool));
-        shared.spawn(Lane::Idle)?;
-        shared.spawn(Lane::Nice)?;
-        Ok(Self { shared })
+    /// Starts `width` idle threads and as many nice threads.
+    pub(crate) fn start(pool: BufferPool, width: usize) -> io::Result<Self> {
+        Self::start_lanes(Shared::new(pool), [Lane::Idle, Lane::Nice], width)
     }
 
-    /// Starts the threads for work that clients wait for.
-    pub(crate) fn start_awaited(pool: BufferPool) -> io::Result<Self> {
-        containment::install();
-        let shared = Arc::new(Shared::new(pool));
+    /// Starts the threads for work that clients wait for, which run `width` jobs at a time.
+    pub(crate) fn start_awaited(pool: BufferPool, width: usize) -> io::Result<Self> {
+        let shared = Shared::new(pool);
         shared.lock().is_awaited = true;
-        shared.spawn(Lane::Preemptible)?;
-        shared.spawn(Lane::Normal)?;
+        Self::start_lanes(shared, [Lane::Preemptible, Lane::Normal], width)
+    }
+
+    fn start_lanes(shared: Shared, lanes: [Lane; 2], width: usize) -> io::Result<Self> {
+        containment::install();
+        let width = width.max(1);
+        shared.lock().width = width;
+
+        let shared = Arc::new(shared);
+        for lane in lanes {
+            for _ in 0..width {
+                shared.spawn(lane)?;
+            }
+        }
         Ok(Self { shared })
     }
 
@@ -179,7 +195,7 @@ impl Background {
         queue.is_closing = true;
         queue.jobs.clear();
         for lane in [Lane::Idle, Lane::Nice, Lane::Preemptible, Lane::Normal] {
-            self.shared.job_queued(lane).notify_one();
+            self.shared.job_queued(lane).notify_all();
         }
 
         while queue.alive > 0 {
@@ -214,6 +230,7 @@ impl Shared {
     fn replace_thread(self: &Arc<Self>, lane: Lane, inbox: &Inbox, token: Token) -> bool {
         let mut queue = self.lock();
         queue.panics += 1;
+        queue.running -= 1;
         let is_one_too_many = queue.panics > PANICS_MAX;
         drop(queue);
 
@@ -265,7 +282,7 @@ impl Shared {
                 self.record_exit();
                 return;
             }
-            if queue.jobs.is_empty() {
+            if !queue.can_start() {
                 queue = self.wait(lane, queue);
                 continue;
             }
@@ -284,8 +301,17 @@ impl Shared {
             has_idle_time = false;
 
             let Some(job) = queue.jobs.pop_front() else { continue };
-            queue.is_normal_busy = lane == Lane::Normal;
+            queue.running += 1;
+            if lane == Lane::Preemptible {
+                free_since = free_since.max(queue.starved_until);
+            }
+
+            // A change of the lane wakes only one of its threads, and each wakes the next.
+            let has_more = queue.width > 1 && queue.can_start();
             drop(queue);
+            if has_more {
+                self.job_queued(lane).notify_one();
+            }
 
             let is_starved = self.run_job(lane, job, free_since);
             if lane == Lane::Preemptible && !is_starved {
@@ -296,12 +322,9 @@ impl Shared {
             }
 
             queue = self.lock();
-            queue.is_normal_busy = false;
+            queue.running -= 1;
             if is_starved && matches!(lane, Lane::Idle | Lane::Preemptible) {
                 queue.starved_until = Mono(sys::mono().0 + STARVED_FOR_NS);
-                if lane == Lane::Preemptible {
-                    free_since = queue.starved_until;
-                }
             }
         }
     }
@@ -486,6 +509,9 @@ const PANICKED: IoError = IoError { kind: IoErrorKind::Other, errno: 0 };
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::{Receiver, Sender, channel};
+    use std::time::Duration;
+
     use super::*;
     use millrace_io::{Completion, OpenMode};
 
@@ -538,9 +564,65 @@ mod tests {
         }
     }
 
+    /// Submits jobs that report their start, and then block until their sender is dropped.
+    fn submit_blocking(
+        background: &Background,
+        inbox: &Arc<Inbox>,
+        started: &Sender<()>,
+        count: usize,
+    ) -> Vec<Sender<()>> {
+        let submit = |_| {
+            let (release, released) = channel::<()>();
+            let work = Work::new((started.clone(), released), |(started, released)| {
+                started.send(()).is_ok() && released.recv().is_ok()
+            });
+            background.submit(inbox, Token { owner: 1, seq: 1 }, BackgroundTask::Compute(work));
+            release
+        };
+        (0..count).map(submit).collect()
+    }
+
+    fn await_starts(starts: &Receiver<()>, count: usize) {
+        for _ in 0..count {
+            starts.recv_timeout(Duration::from_mins(1)).expect("a job starts");
+        }
+    }
+
+    #[test]
+    fn each_queue_runs_as_many_jobs_at_a_time_as_it_is_wide() {
+        for start in [Background::start, Background::start_awaited] {
+            let background = start(BufferPool::new(1 << 20), 3).expect("threads");
+            let inbox = Arc::new(Inbox::new().expect("an event"));
+            let (started, starts) = channel();
+
+            let releases = submit_blocking(&background, &inbox, &started, 3);
+            await_starts(&starts, 3);
+            drop(releases);
+            background.close();
+        }
+    }
+
+    #[test]
+    fn a_change_of_the_lane_does_not_start_more_awaited_jobs() {
+        let background = Background::start_awaited(BufferPool::new(1 << 20), 2).expect("threads");
+        let inbox = Arc::new(Inbox::new().expect("an event"));
+        let (started, starts) = channel();
+        let first = submit_blocking(&background, &inbox, &started, 2);
+        await_starts(&starts, 2);
+
+        background.shared.lock().starved_until = Mono(u64::MAX);
+        let second = submit_blocking(&background, &inbox, &started, 2);
+        assert!(starts.recv_timeout(Duration::from_millis(200)).is_err());
+
+        drop(first);
+        await_starts(&starts, 2);
+        drop(second);
+        background.close();
+    }
+
     #[test]
     fn nice_thread_takes_over_while_idle_thread_is_starved() {
-        let background = Background::start(BufferPool::new(1 << 20)).expect("threads");
+        let background = Background::start(BufferPool::new(1 << 20), 1).expect("threads");
         let inbox = Arc::new(Inbox::new().expect("an event"));
         let name = |(): ()| thread::current().name().map(str::to_owned);
         let mut thread_names = Vec::new();
@@ -562,7 +644,7 @@ mod tests {
         let was_starved = background.shared.lock().starved_until > Mono(0);
         assert!(thread_names[1] == "millrace-idle" || was_starved, "{thread_names:?}");
 
-        let awaited = Background::start_awaited(BufferPool::new(1 << 20)).expect("a thread");
+        let awaited = Background::start_awaited(BufferPool::new(1 << 20), 1).expect("a thread");
         awaited.submit(
             &inbox,
             Token { owner: 1, seq: 1 },

@@ -70,6 +70,12 @@ pub struct DriverConfig {
     pub metadata_dirs: Vec<PathBuf>,
     /// The number of helper threads of each log directory, at least 2.
     pub helper_threads: usize,
+    /// The number of low-priority jobs, such as steps of compactions, that run at a time.
+    pub background_jobs: usize,
+    /// The number of computations for requests that run at a time.
+    pub request_jobs: usize,
+    /// The number of steps of TLS handshakes that run at a time.
+    pub handshake_jobs: usize,
     /// Whether SIGTERM and SIGINT become [`millrace_io::Completion::Stop`]. Tests and tools that
     /// need the default action turn this off.
     pub stop_on_signals: bool,
@@ -120,6 +126,9 @@ impl Default for DriverConfig {
             log_dirs: Vec::new(),
             metadata_dirs: Vec::new(),
             helper_threads: 4,
+            background_jobs: 1,
+            request_jobs: 1,
+            handshake_jobs: 1,
             stop_on_signals: false,
             receive_buffer_bytes: 64 * 1024,
             receive_buffer_count: 256,

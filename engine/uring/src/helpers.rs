@@ -49,9 +49,9 @@ impl Helpers {
             routes: Vec::new(),
             devices: BTreeMap::new(),
             threads: Vec::new(),
-            background: Background::start(buffers.clone())?,
-            requests: Background::start_awaited(buffers.clone())?,
-            handshakes: Background::start_awaited(buffers.clone())?,
+            background: Background::start(buffers.clone(), config.background_jobs)?,
+            requests: Background::start_awaited(buffers.clone(), config.request_jobs)?,
+            handshakes: Background::start_awaited(buffers.clone(), config.handshake_jobs)?,
         };
         // The first pool has no route, and takes all remaining paths.
         helpers.start_pool(SMALL_POOL_THREADS, buffers, None)?;
@@ -160,7 +160,7 @@ impl Helpers {
         }
     }
 
-    /// Evicts a range from the page cache after the queued background tasks have run.
+    /// Evicts a range from the page cache after the queued background tasks have started.
     pub(crate) fn evict(&self, file: FileRef, position: u64, length: u64) {
         self.background.evict(file, position, length);
     }

@@ -327,7 +327,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "log.cleaner.min.compaction.lag.ms" Long Some("0"), AtLeast(0), ClusterWide, Used,
         "Minimum time that a record stays uncompacted, in milliseconds.";
     "log.cleaner.threads" Int Some("1"), AtLeast(0), ClusterWide, Used,
-        "0 disables compaction. With any other value, each shard compacts one log at a time and one background thread does the computation.";
+        "0 disables compaction. With any other value, each shard compacts one log at a time and up to one background thread for every four CPUs does the computation.";
     "log.cleanup.policy" List Some("delete"), Set(&["compact", "delete"]), ClusterWide, Used,
         "Cleanup policy for old data: delete, compact or both. An empty list keeps all data.";
     "log.dir" List Some("/tmp/kafka-logs"), SetNotEmpty(&[]), ReadOnly, Used,

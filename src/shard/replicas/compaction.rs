@@ -11,7 +11,7 @@
 //! concurrently and a large one gets all of the memory.
 //!
 //! A shard compacts one log at a time. The algorithm is in `engine/src/compaction`. Its CPU work
-//! runs on the process's background compute thread, and its I/O goes through the driver. As in
+//! runs on the process's background threads, and its I/O goes through the driver. As in
 //! Kafka, a log whose compaction failed is logged, counted and skipped until the next startup. A
 //! compaction that failed only because the disk was full is retried.
 

@@ -1,7 +1,7 @@
 //! Validates the batches of a Produce request that do not fit in the turn in which it starts.
 //!
 //! Such requests take turns, one batch at a time. A batch that alone is too large for a turn goes to
-//! the worker thread, of which the node has one, so only one such batch is in memory. The request's
+//! a worker thread, of which the node has only as many as such batches fit in memory. The request's
 //! connection starts nothing else meanwhile, which keeps a producer's batches in order.
 //!
 //! A request may first be *delegated*: a less busy shard validates as many of its batches as fit in

@@ -20,7 +20,6 @@ use std::sync::{Arc, Barrier, OnceLock};
 
 use millrace_io::ShardId;
 use millrace_replication::image::Endpoint;
-use millrace_tuning::shard_count;
 use millrace_uring::{
     AppendPolicy, Backend, DirectoryLock, Driver, DriverConfig, Shards, StopHandle, start_shards,
     sys,
@@ -28,7 +27,7 @@ use millrace_uring::{
 use tracing::{info, warn};
 
 use self::addresses::{AddressError, BindAddress};
-use self::cpus::{PinnedCpus, decompression_jobs, handshake_jobs, helper_threads};
+use self::cpus::{PinnedCpus, decompression_jobs, handshake_jobs, helper_threads, shards_of};
 use self::directories::{Directories, DirectoryError};
 use self::keystores::ListenerTlsError;
 use self::token_keys::JwksError;
@@ -137,6 +136,7 @@ impl Bound {
 struct Launch {
     loaded: Loaded,
     machine: Machine,
+    shards: u16,
     addresses: Vec<BindAddress>,
     directories: Directories,
     memory: Arc<Memory>,
@@ -185,7 +185,7 @@ impl Server {
     /// Runs those checks of [`Self::start`] that need neither the network nor a log directory.
     pub fn check(loaded: &Loaded, cpus: usize) -> Result<(), ServerError> {
         let config = &loaded.config;
-        addresses::to_bind(config, shard_count(config.shards, cpus))?;
+        addresses::to_bind(config, shards_of(loaded, cpus))?;
         store::Store::open(&View::of(&loaded.statics))?;
         keystores::open_all(config, sys::now().wall)?;
         token_keys::check_files(config)?;
@@ -198,7 +198,7 @@ impl Server {
     /// Fails if an address, the I/O driver or a log directory is unavailable.
     pub fn start(loaded: Loaded, machine: &Machine) -> Result<Self, ServerError> {
         let config = &loaded.config;
-        let shards = shard_count(config.shards, machine.cpus);
+        let shards = shards_of(&loaded, machine.cpus);
         let addresses = addresses::to_bind(config, shards)?;
         addresses::check(&addresses)?;
         check_hosts(config)?;
@@ -217,6 +217,7 @@ impl Server {
         let launch = Arc::new(Launch {
             loaded,
             machine: machine.clone(),
+            shards,
             addresses,
             directories,
             memory,
@@ -413,7 +414,7 @@ fn endpoints(
 fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
     let Launch { loaded, machine, directories, memory, tls, token_keys, .. } = launch;
     let config = &loaded.config;
-    let shards = shard_count(config.shards, machine.cpus);
+    let shards = launch.shards;
     // Only a broker-only node needs separate TLS state for the controllers' listener.
     let member = config.membership.as_ref().filter(|membership| membership.is_broker_only());
     let is_controller_endpoint = |endpoint: &Endpoint| {

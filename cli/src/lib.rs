@@ -164,8 +164,8 @@ pub struct Serve {
     /// The address of the admin port, which serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT")]
     pub admin: Option<String>,
-    /// The number of shards, each with one thread [default: the number of CPUs minus one, at least
-    /// one].
+    /// The number of shards, each with one thread [default: one for each core, less some CPUs for
+    /// the kernel, from 1 to 16].
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
     /// The kernel I/O interface to use.

@@ -1,4 +1,4 @@
-//! How many helper threads a broker has, and which CPUs its shards are pinned to.
+//! How many shards and helper threads a broker has, and which CPUs its shards are pinned to.
 
 use std::net::Shutdown;
 use std::os::linux::net::SocketAddrExt as _;
@@ -6,7 +6,19 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use millrace_engine::validate::DECOMPRESSED_BYTES_MAX;
+use millrace_tuning::{Host, Topology, shard_count};
 use millrace_uring::sys;
+
+use crate::config::Loaded;
+
+/// Returns the number of shards. Without `millrace.shards` it follows the machine, whereas an explicit
+/// 0 means one less than the number of CPUs.
+pub(super) fn shards_of(loaded: &Loaded, cpus: usize) -> u16 {
+    if loaded.config.shards.is_none() && loaded.statics.get("millrace.shards").is_none() {
+        return Topology::here().default_shards(cpus);
+    }
+    shard_count(loaded.config.shards, cpus)
+}
 
 /// The file helper threads of each log directory: two for each shard and two more. Half of them may do
 /// cold reads, so each shard can have a read and a sync in flight.
@@ -48,10 +60,10 @@ impl PinnedCpus {
         if is_in_container() && allowed.len() >= sys::online_cpus() {
             return Self::default();
         }
-        Self::claim_among("millrace", shards, candidates(shards, cpus, &allowed))
+        Self::claim_among("millrace", shards, &candidates(&Host::here(), shards, cpus, &allowed))
     }
 
-    /// Claims the last `shards` free candidates, or none. Only claims with one `prefix` conflict.
+    /// Claims the first `shards` free candidates, or none. Only claims with one `prefix` conflict.
     fn claim_among(prefix: &str, shards: u16, candidates: &[usize]) -> Self {
         // A claim is a bound abstract socket, so it fails if another process has claimed the CPU.
         let claim = |cpu: &usize| {
@@ -62,8 +74,8 @@ impl PinnedCpus {
         };
 
         let shards = usize::from(shards);
-        let mut claims: Vec<_> = candidates.iter().rev().filter_map(claim).take(shards).collect();
-        claims.reverse();
+        let mut claims: Vec<_> = candidates.iter().filter_map(claim).take(shards).collect();
+        claims.sort_by_key(|(cpu, _)| *cpu);
         if claims.len() == shards { Self { claims } } else { Self::default() }
     }
 
@@ -73,14 +85,14 @@ impl PinnedCpus {
     }
 }
 
-/// The CPUs that shards may be pinned to. The first allowed CPU, which serves most interrupts, is left out:
+/// The CPUs that shards may be pinned to, starting with the best. One allowed CPU is always left out:
 /// without a spare one, other work takes a shard's CPU for milliseconds and a pinned shard cannot move. There
 /// are none for a single shard, or under a CPU quota, which implies that the CPUs are shared.
-fn candidates(shards: u16, cpus: usize, allowed: &[usize]) -> &[usize] {
+fn candidates(host: &Host, shards: u16, cpus: usize, allowed: &[usize]) -> Vec<usize> {
     if shards <= 1 || allowed.len() != cpus {
-        return &[];
+        return Vec::new();
     }
-    allowed.get(1..).unwrap_or_default()
+    Topology::read(host, allowed).shard_cpus()
 }
 
 /// Whether the process is outside the host's PID namespace.
@@ -113,7 +125,7 @@ mod tests {
     #[test]
     fn two_brokers_never_claim_the_same_cpu() {
         let prefix = format!("millrace-test-brokers-{}", std::process::id());
-        let claim = |shards| PinnedCpus::claim_among(&prefix, shards, &[1, 2, 3, 4, 5]);
+        let claim = |shards| PinnedCpus::claim_among(&prefix, shards, &[5, 4, 3, 2, 1]);
 
         let first = claim(3);
         assert_eq!(first.cpus(), [3, 4, 5]);
@@ -128,7 +140,8 @@ mod tests {
 
     fn shard_cpus(shards: u16, cpus: usize, allowed: &[usize]) -> Vec<usize> {
         let prefix = format!("millrace-test-{}", std::process::id());
-        PinnedCpus::claim_among(&prefix, shards, candidates(shards, cpus, allowed)).cpus()
+        let candidates = candidates(&Host::at("/nonexistent"), shards, cpus, allowed);
+        PinnedCpus::claim_among(&prefix, shards, &candidates).cpus()
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! The default number of shards.
+//! The number of shards that `millrace.shards` selects. [`crate::Topology`] has the default.
 
 use millrace_io::ticket::SHARDS_MAX;
 
-/// Returns the requested number of shards, or by default one less than the number of CPUs.
+/// Returns the requested number of shards, or else one less than the number of CPUs.
 ///
 /// The last CPU is left to the kernel's network stack, writeback, compaction and other programs. On two
 /// CPUs, a second shard slowed down a broker whose clients ran on the same machine.

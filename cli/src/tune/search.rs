@@ -13,7 +13,7 @@ use millrace_tuning::{
 use crate::error::CliError;
 use crate::output;
 use millrace_properties::decode::decode;
-use millrace_tuning::shard_count;
+use millrace_tuning::Topology;
 
 /// These values of the producer's `batch.size` are tried, starting at Kafka's default.
 const BATCHES: [u32; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
@@ -54,7 +54,13 @@ pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), C
     };
     let compare = |settings: &[String]| {
         report(settings);
-        cost_over_defaults(&program, directory, settings, workload, shard_count(None, cpus()))
+        cost_over_defaults(
+            &program,
+            directory,
+            settings,
+            workload,
+            Topology::here().default_shards(cpus()),
+        )
     };
 
     let result = search(&knobs(), compare).map_err(|error| failed(&error))?;
@@ -122,7 +128,7 @@ fn cpus() -> usize {
 
 /// Returns the settings to try. None of them changes the broker's guarantees.
 fn knobs() -> Vec<Knob> {
-    let by_default = usize::from(shard_count(None, cpus()));
+    let by_default = usize::from(Topology::here().default_shards(cpus()));
     let shards =
         [1, 2, 4, 8, 16].into_iter().filter(|count| *count <= cpus() && *count != by_default);
     let knob = |name, values: &[&str]| Knob {

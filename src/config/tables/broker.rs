@@ -493,7 +493,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "millrace.shard.listeners" String Some(""), Any, ReadOnly, Used,
         "Addresses of the first shard, as NAME://host:port. Each further shard uses the next port, and every shard is advertised to clients as a broker.";
     "millrace.shards" Int Some("0"), Between(0, 1024), ReadOnly, Used,
-        "Number of shards, each with one thread. 0 means one less than the number of CPUs that the process may use, and at least one.";
+        "Number of shards, each with one thread. If it is not set, the number follows the cores, up to 16. Setting it to 0 means one less than the number of CPUs that the process may use, and at least one.";
     "millrace.small.request.max.bytes" Int Some("4194304"), AtLeast(65536), ReadOnly, Used,
         "Maximum size of a request other than Produce, in bytes. A larger request closes its connection.";
     "millrace.stall.timeout.ms" Int Some("7000"), AtLeast(0), ReadOnly, Used,

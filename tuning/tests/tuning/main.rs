@@ -4,4 +4,5 @@ mod hosts;
 mod journal;
 mod probe;
 mod search;
+mod topology;
 mod verify;

@@ -12,6 +12,7 @@ pub(crate) mod channels;
 mod client;
 mod clients;
 mod fetch_size;
+mod hot_shards;
 mod limiter;
 mod login;
 mod logins;

@@ -15,6 +15,7 @@ use crate::metrics::backpressure::Resource;
 use crate::setup::{BoundListener, Setup};
 use crate::shard::context::Context;
 use crate::shard::network::NetworkMessage;
+use crate::shard::network::hot_shards::HotShards;
 use crate::shard::network::limiter::{
     Arrival, ConnectionId, ConnectionLimiter, Limit, Limits, Verdict,
 };
@@ -52,6 +53,7 @@ pub(super) struct Acceptor {
     nodes: usize,
     /// The number of connections that each shard has or is about to get.
     loads: Vec<u32>,
+    hot_shards: HotShards,
     /// The connections that were assigned to shard 0 and that it has not taken yet.
     own: VecDeque<Arrival>,
 }
@@ -64,6 +66,7 @@ impl Acceptor {
             rejected: VecDeque::new(),
             nodes: 0,
             loads: vec![0; usize::from(cx.setup.shards)],
+            hot_shards: HotShards::new(cx.setup.shards),
             own: VecDeque::new(),
         }
     }
@@ -236,14 +239,13 @@ impl Acceptor {
         let arrival = accepted.arrival;
         let requested = cx.setup.listeners[usize::from(arrival.listener.0)].shard;
         let shard = requested.unwrap_or_else(|| {
-            // An unresponsive shard would never serve the connection.
-            let mut loads = self.loads.clone();
-            for (shard, load) in loads.iter_mut().enumerate() {
-                if cx.health.stalls.is_shard_unresponsive(shard) {
-                    *load = u32::MAX;
-                }
-            }
-            least_loaded(&loads, arrival.peer.port())
+            let are_hot = self.hot_shards.sample(cx.now.mono, &cx.setup.shared.shard_loads);
+            // An unresponsive shard would never serve the connection, and a hot one only slowly.
+            let ranks =
+                self.loads.iter().zip(are_hot).enumerate().map(|(shard, (count, is_hot))| {
+                    (cx.health.stalls.is_shard_unresponsive(shard), *is_hot, *count)
+                });
+            least_loaded(&ranks.collect::<Vec<_>>(), arrival.peer.port())
         });
 
         accepted.shard = Some(shard);
@@ -341,11 +343,10 @@ fn unsigned(count: i32) -> u32 {
     u32::try_from(count).unwrap_or(0)
 }
 
-/// Returns a shard with the fewest connections, breaking ties pseudo-randomly by the client's port.
+/// Returns a shard with the lowest load, breaking ties pseudo-randomly by the client's port.
 /// With a fixed order, clients that pair an idle connection with a busy one, as Java clients do,
-/// would put all busy ones on every second shard. `loads` holds each shard's connection count and
-/// must not be empty.
-fn least_loaded(loads: &[u32], port: u16) -> ShardId {
+/// would put all busy ones on every second shard. `loads` must not be empty.
+fn least_loaded<T: Ord>(loads: &[T], port: u16) -> ShardId {
     let least = loads.iter().min();
     let shards = (0..).zip(loads).filter(|(_, load)| Some(*load) == least);
     let choice = Random::new(port.into()).u32() as usize % shards.clone().count().max(1);

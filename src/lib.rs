@@ -20,3 +20,4 @@ pub mod shared_limits;
 pub mod startup;
 pub mod telemetry;
 pub mod token_keys;
+pub mod wakeups;

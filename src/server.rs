@@ -44,6 +44,7 @@ use crate::setup::{
 };
 use crate::shard::{MessageBatch, Shard};
 use crate::shard_loads::ShardLoads;
+use crate::wakeups::Wakeups;
 
 /// Facts about the host that the caller reads from the operating system.
 #[derive(Clone, Debug)]
@@ -512,6 +513,7 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
             descriptors: Arc::new(Descriptors::new(sys::open_files_max(), shards)),
             allows_hold_down: Arc::default(),
             shard_loads: Arc::new(ShardLoads::new(shards, ShardLoads::HANDOFF_NS)),
+            wakeups: Arc::new(Wakeups::new(shards)),
             restrictions: Arc::default(),
             share_sessions: Arc::default(),
             telemetry: Arc::default(),

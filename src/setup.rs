@@ -249,6 +249,8 @@ pub struct SharedState {
     pub allows_hold_down: Arc<std::sync::atomic::AtomicBool>,
     /// The work that each shard has done.
     pub shard_loads: Arc<crate::shard_loads::ShardLoads>,
+    /// The wake-ups of fetches that are on their way between shards.
+    pub wakeups: Arc<crate::wakeups::Wakeups>,
     /// The connections that exceed a connection limit.
     pub restrictions: Arc<crate::shard::Restrictions>,
     /// The share sessions. A member may use its session on connections of different shards.

@@ -249,9 +249,13 @@ impl Shard {
             Completion::Closed { socket, reason } => {
                 self.network.on_closed(&mut self.cx, socket, reason);
             }
-            Completion::MessageBatch { from, message_batch: MessageBatch { mut messages, .. } } => {
+            Completion::MessageBatch { from, message_batch } => {
+                let MessageBatch { mut messages, has_wakeups, .. } = message_batch;
                 for message in messages.drain(..) {
                     self.on_message(from, message);
+                }
+                if has_wakeups {
+                    self.cx.setup.shared.wakeups.on_handled(from, self.cx.id);
                 }
                 self.cx.outbox.reuse(messages);
             }

@@ -204,7 +204,7 @@ impl Context {
             disk_budgets: Vec::new(),
             health: NodeHealth::default(),
             metadata_dir: 0,
-            outbox: Outbox::new(setup.shards),
+            outbox: Outbox::new(id, setup.shards, Arc::clone(&setup.shared.wakeups)),
             responses: VecDeque::new(),
             inbox: VecDeque::new(),
             failure: None,
@@ -347,6 +347,11 @@ impl Context {
         for shard in 0..self.setup.shards {
             self.send(ShardId(shard), message());
         }
+    }
+
+    /// Whether a shard has woken a fetch of this one, which has not been notified yet.
+    pub(crate) fn awaits_wakeups_from(&self, shard: ShardId) -> bool {
+        self.setup.shared.wakeups.are_in_transit(shard, self.id)
     }
 
     /// The ticket for one item of a request that waits on this shard.

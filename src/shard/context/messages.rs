@@ -16,6 +16,8 @@ pub struct MessageBatch {
     /// Handling the messages costs less than waking the receiver, so the sender's thread may run
     /// the receiver's turn.
     pub(crate) is_light: bool,
+    /// The batch wakes a fetch, and is counted in [`crate::wakeups::Wakeups`] until it is handled.
+    pub(crate) has_wakeups: bool,
 }
 
 /// A message to a shard.

@@ -1,13 +1,18 @@
 //! Collects a turn's messages to other shards and sends them as one batch per shard.
 
+use std::sync::Arc;
+
 use millrace_io::{Op, ShardId};
 
 use crate::shard::context::messages::{Message, MessageBatch};
 use crate::shard::context::partition::{FetchMessage, OwnerRequest};
+use crate::wakeups::Wakeups;
 
 /// The outgoing messages, grouped by receiving shard.
 #[derive(Debug)]
 pub(crate) struct Outbox {
+    sender: ShardId,
+    wakeups: Arc<Wakeups>,
     batches: Vec<PendingBatch>,
     /// The shards that have messages, so that a turn need not scan the others.
     receivers: Vec<ShardId>,
@@ -22,12 +27,13 @@ struct PendingBatch {
     messages: Vec<Message>,
     /// True if any of the messages must be handled on the receiver's own thread.
     needs_thread: bool,
+    has_wakeups: bool,
 }
 
 impl Outbox {
-    pub(super) fn new(shards: u16) -> Self {
+    pub(super) fn new(sender: ShardId, shards: u16, wakeups: Arc<Wakeups>) -> Self {
         let batches = (0..shards).map(|_| PendingBatch::default()).collect();
-        Self { batches, receivers: Vec::new(), work_bytes: 0, spare: Vec::new() }
+        Self { sender, wakeups, batches, receivers: Vec::new(), work_bytes: 0, spare: Vec::new() }
     }
 
     /// Adds a message to the batch for shard `to`, and counts the work that it causes there.
@@ -42,6 +48,7 @@ impl Outbox {
             Some(bytes) => self.work_bytes += bytes,
             None => batch.needs_thread = true,
         }
+        batch.has_wakeups |= matches!(message, Message::Fetch(FetchMessage::Wake(..)));
         batch.messages.push(message);
     }
 
@@ -68,12 +75,15 @@ impl Outbox {
 
         self.receivers.sort_unstable();
         for to in self.receivers.drain(..) {
-            let PendingBatch { messages, needs_thread } =
+            let PendingBatch { messages, needs_thread, has_wakeups } =
                 std::mem::take(&mut self.batches[usize::from(to.0)]);
-            ops.push(Op::MessageBatch {
-                to,
-                message_batch: MessageBatch { messages, is_light: is_little_work && !needs_thread },
-            });
+            if has_wakeups {
+                self.wakeups.on_sent(self.sender, to);
+            }
+
+            let is_light = is_little_work && !needs_thread;
+            let message_batch = MessageBatch { messages, is_light, has_wakeups };
+            ops.push(Op::MessageBatch { to, message_batch });
         }
     }
 }
@@ -113,6 +123,10 @@ mod tests {
     use crate::shard::context::{Acks, PartitionId};
     use crate::shard::coordinators::transactions_topic;
 
+    fn outbox_of(shards: u16) -> Outbox {
+        Outbox::new(ShardId(0), shards, Arc::new(Wakeups::new(shards)))
+    }
+
     fn ticket() -> Ticket {
         Ticket { origin: ShardId(0), request: Slab::new(1).insert(()), item: 0 }
     }
@@ -127,7 +141,8 @@ mod tests {
         let mut ops = Vec::new();
         outbox.flush(&mut ops);
         let describe = |op| {
-            let Op::MessageBatch { to, message_batch: MessageBatch { messages, is_light } } = op
+            let Op::MessageBatch { to, message_batch: MessageBatch { messages, is_light, .. } } =
+                op
             else {
                 panic!("not a message batch")
             };
@@ -138,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_batch_with_only_requests_is_light() {
-        let mut outbox = Outbox::new(4);
+        let mut outbox = outbox_of(4);
         for (to, message) in [
             (3, request()),
             (1, request()),
@@ -154,7 +169,7 @@ mod tests {
 
     #[test]
     fn total_work_of_a_turn_decides_whether_batches_are_light() {
-        let mut outbox = Outbox::new(3);
+        let mut outbox = outbox_of(3);
         // Twice this many requests reach the limit exactly, and one more exceeds it.
         let half = LIGHT_BYTES_MAX / REQUEST_BYTES / 2;
         for (more, is_light) in [(1, false), (0, true)] {
@@ -172,7 +187,7 @@ mod tests {
             let request = OwnerRequest::Append { batch, acks: Acks::All };
             let partition = PartitionId { topic: Uuid(1), index: 0 };
 
-            let mut outbox = Outbox::new(2);
+            let mut outbox = outbox_of(2);
             outbox.put(ShardId(1), Message::OwnerRequest { partition, ticket: ticket(), request });
 
             assert_eq!(flushed(&mut outbox), [(1, 1, is_light)]);

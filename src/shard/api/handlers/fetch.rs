@@ -266,8 +266,10 @@ impl Handler<'_> {
             // The wake-up for an acknowledged record may still be on its way from another shard.
             let origin = self.cx.id;
             for shard in (0..self.cx.setup.shards).map(ShardId).filter(|shard| *shard != origin) {
-                subscription.in_flight += 1;
-                self.cx.send(shard, FetchMessage::Barrier(origin, key));
+                if self.cx.awaits_wakeups_from(shard) {
+                    subscription.in_flight += 1;
+                    self.cx.send(shard, FetchMessage::Barrier(origin, key));
+                }
             }
         }
 

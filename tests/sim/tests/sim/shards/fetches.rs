@@ -52,3 +52,22 @@ fn one_shard_may_use_all_session_slots_until_its_sessions_are_abandoned() {
     assert_eq!(machine.total(|counters| counters.fetch_waiters.get()), 0);
     assert_eq!(open_sessions(&mut machine, 6, SESSION_SLOTS + 1), SESSION_SLOTS);
 }
+
+#[test]
+fn polling_an_idle_session_sends_no_messages() {
+    let mut machine = start(MANY_SHARDS, &[]);
+    create_topic(&mut machine, TOPIC, 64);
+    let mut link = connect(&mut machine, 5);
+    let full = full_fetch((0..64).map(|partition| (partition, 0)), 0);
+    let full = FetchRequest { session_epoch: 0, ..full };
+    let session_id = call(&mut machine, &mut link, &full, VERSION).session_id;
+
+    // The minimum leaves out periodic work.
+    let costs = (1..10).map(|session_epoch| {
+        let before = machine.message_batches;
+        let poll = FetchRequest { session_id, session_epoch, topics: Vec::new(), ..full.clone() };
+        assert_eq!(call(&mut machine, &mut link, &poll, VERSION).error_code, 0);
+        machine.message_batches - before
+    });
+    assert_eq!(costs.min(), Some(0));
+}

@@ -130,7 +130,7 @@ pub(crate) enum NetworkMessage {
 /// An event that other components must handle.
 #[derive(Debug)]
 pub(crate) enum NetworkEvent {
-    /// The connection of a waiting request was closed.
+    /// The connection of a waiting request, or of a kept fetch, was closed.
     Abandoned(Key),
     /// A long-polling request must be completed now, because the shard is stopping or another node
     /// has sent a further request.

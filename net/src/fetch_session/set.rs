@@ -48,7 +48,7 @@ pub struct FetchSet<T> {
     entries: Vec<Entry<T>>,
     free: Vec<u32>,
     active: Vec<u32>,
-    /// The slot of each partition. The first incremental fetch builds it.
+    /// The slot of each partition. The second fetch builds it.
     index: BTreeMap<(i32, TopicKey), u32>,
     order_next: u64,
 }
@@ -120,29 +120,7 @@ impl<T: Default> FetchSet<T> {
         topic_key: impl Fn(&str, Uuid) -> TopicKey,
         mut removed: impl FnMut(T),
     ) {
-        // A full fetch needs no index, so the first incremental fetch builds it.
-        if self.index.is_empty() {
-            let present =
-                self.entries.iter().zip(0..).filter(|(entry, _)| entry.status != Status::Removed);
-            self.index = present
-                .map(|(entry, slot)| ((entry.request.partition, entry.topic.clone()), slot))
-                .collect();
-        }
-
-        for topic in body.topics() {
-            // One key is reused, so that a lookup does not clone the topic's name.
-            let mut key = (0, topic_key(topic.name, topic.topic_id));
-            for request in topic.partitions() {
-                key.0 = request.partition;
-                let slot = self.index.get(&key).copied();
-                if let Some(entry) = slot.and_then(|slot| self.activate(slot)) {
-                    entry.request = request;
-                } else {
-                    let slot = self.insert(key.1.clone(), request);
-                    self.index.insert(key.clone(), slot);
-                }
-            }
-        }
+        self.apply_listed(body, &topic_key, |_, _| {});
 
         if body.forgotten_topic_count == 0 {
             return;
@@ -159,6 +137,74 @@ impl<T: Default> FetchSet<T> {
             }
         }
         self.active.retain(|slot| self.entries[*slot as usize].status == Status::Active);
+    }
+
+    /// Makes the set equal to another full fetch, with all partitions active. Those that it already
+    /// has keep their slots and their state. The state of each other one is passed to `removed`.
+    pub fn refill(
+        &mut self,
+        body: &FetchRequestView<'_>,
+        topic_key: impl Fn(&str, Uuid) -> TopicKey,
+        mut removed: impl FnMut(T),
+    ) {
+        // Each listed partition gets a position above this, where it is first listed.
+        let previous_order = self.order_next;
+        self.apply_listed(body, topic_key, |order, order_next| {
+            if *order <= previous_order {
+                *order_next += 1;
+                *order = *order_next;
+            }
+        });
+
+        let Self { entries, free, active, index, .. } = self;
+        index.retain(|_, slot| {
+            let entry = &mut entries[*slot as usize];
+            let is_listed = entry.order > previous_order;
+            if !is_listed {
+                entry.status = Status::Removed;
+                removed(std::mem::take(&mut entry.state));
+                free.push(*slot);
+            }
+            is_listed
+        });
+        active.retain(|slot| entries[*slot as usize].status == Status::Active);
+    }
+
+    /// Adds or activates the partitions that a request lists. `reorder` gets the position of each that
+    /// was already in the set, and the latest position that was assigned.
+    #[inline]
+    fn apply_listed(
+        &mut self,
+        body: &FetchRequestView<'_>,
+        topic_key: impl Fn(&str, Uuid) -> TopicKey,
+        reorder: impl Fn(&mut u64, &mut u64),
+    ) {
+        // The first fetch needs no index, so the second builds it.
+        if self.index.is_empty() {
+            let present =
+                self.entries.iter().zip(0..).filter(|(entry, _)| entry.status != Status::Removed);
+            self.index = present
+                .map(|(entry, slot)| ((entry.request.partition, entry.topic.clone()), slot))
+                .collect();
+        }
+
+        for topic in body.topics() {
+            // One key is reused, so that a lookup does not clone the topic's name.
+            let mut key = (0, topic_key(topic.name, topic.topic_id));
+            for request in topic.partitions() {
+                key.0 = request.partition;
+                let slot = self.index.get(&key).copied();
+                let mut order_next = self.order_next;
+                if let Some(entry) = slot.and_then(|slot| self.activate(slot)) {
+                    entry.request = request;
+                    reorder(&mut entry.order, &mut order_next);
+                    self.order_next = order_next;
+                } else {
+                    let slot = self.insert(key.1.clone(), request);
+                    self.index.insert(key.clone(), slot);
+                }
+            }
+        }
     }
 
     /// Adds an active partition at the end of the response order, and returns its slot.
@@ -277,6 +323,17 @@ mod tests {
 
     /// Applies a request with these partitions and offsets, and returns the active ones in order.
     fn apply(set: &mut FetchSet<()>, listed: &[(i32, i64)], forgotten: &[i32]) -> Vec<(i32, i64)> {
+        let writer = encode(listed, forgotten);
+        let body = FetchRequestView::decode(&mut Reader::new(writer.as_slice()), 13).unwrap();
+        if set.count() == 0 {
+            set.fill(&body, |_, id| TopicKey::Id(id));
+        } else {
+            set.update(&body, |_, id| TopicKey::Id(id), drop);
+        }
+        active_in_order(set)
+    }
+
+    fn encode(listed: &[(i32, i64)], forgotten: &[i32]) -> Writer {
         let topic = |&(partition, fetch_offset): &(i32, i64)| FetchTopic {
             partitions: vec![FetchPartition { partition, fetch_offset, ..Default::default() }],
             ..Default::default()
@@ -289,14 +346,10 @@ mod tests {
         };
         let mut writer = Writer::new();
         request.encode(&mut writer, 13);
-        let body = FetchRequestView::decode(&mut Reader::new(writer.as_slice()), 13).unwrap();
+        writer
+    }
 
-        if set.count() == 0 {
-            set.fill(&body, |_, id| TopicKey::Id(id));
-        } else {
-            set.update(&body, |_, id| TopicKey::Id(id), drop);
-        }
-
+    fn active_in_order<T: Default>(set: &mut FetchSet<T>) -> Vec<(i32, i64)> {
         set.check_invariants();
         set.sort_active();
         set.active()
@@ -310,6 +363,26 @@ mod tests {
         assert_eq!(apply(&mut set, &[(1, 5), (0, 6), (1, 7), (1, 8)], &[]), [(1, 8), (0, 6)]);
         assert_eq!(apply(&mut set, &[(2, 1), (1, 9), (2, 3)], &[]), [(1, 9), (0, 6), (2, 3)]);
         assert_eq!(set.count(), 3);
+    }
+
+    #[test]
+    fn a_refill_takes_the_order_of_the_request_and_keeps_the_state_of_listed_partitions() {
+        let mut set = FetchSet::<i32>::default();
+        let mut refill = |listed: &[(i32, i64)]| {
+            let writer = encode(listed, &[]);
+            let body = FetchRequestView::decode(&mut Reader::new(writer.as_slice()), 13).unwrap();
+            let mut removed = Vec::new();
+            set.refill(&body, |_, id| TopicKey::Id(id), |fetches| removed.push(fetches));
+
+            // The state counts the fetches that have listed the partition.
+            set.for_each_active(|_, entry| entry.state += 1);
+            (active_in_order(&mut set), removed)
+        };
+
+        assert_eq!(refill(&[(0, 5), (1, 6), (2, 7)]), (vec![(0, 5), (1, 6), (2, 7)], vec![]));
+        let listed = [(2, 8), (3, 1), (0, 5), (2, 9)];
+        assert_eq!(refill(&listed), (vec![(2, 9), (3, 1), (0, 5)], vec![1]));
+        assert_eq!(refill(&[(1, 0)]), (vec![(1, 0)], vec![2, 2, 1]));
     }
 
     #[test]

@@ -298,6 +298,21 @@ impl ReadDone {
     pub(crate) const fn offsets(&self) -> (i64, i64) {
         (self.high_watermark, self.log_start_offset)
     }
+
+    /// The offset at which a consumer has all records that it may read.
+    pub(crate) const fn end_offset(&self, read_committed: bool) -> i64 {
+        if read_committed { self.last_stable_offset } else { self.high_watermark }
+    }
+
+    /// Returns a result that has only the offsets of this one.
+    pub(crate) fn without_records(&self) -> Self {
+        Self {
+            high_watermark: self.high_watermark,
+            last_stable_offset: self.last_stable_offset,
+            log_start_offset: self.log_start_offset,
+            ..Self::default()
+        }
+    }
 }
 
 /// A message of the fetch path.

@@ -96,6 +96,8 @@ pub(crate) struct Client {
     pub(super) heartbeat_broker: Option<BrokerId>,
     /// Whether the connection has opened a share session, which ends with it.
     pub(super) has_share_session: bool,
+    /// The parked request in which its latest fetch without a session is kept for the next one.
+    pub(super) kept_fetch: Option<Key>,
     /// The destination of the Envelope response, if this entry represents a forwarded request.
     pub(crate) envelope: Option<Box<ReplyTo>>,
     /// The client software name and version from ApiVersions.
@@ -152,6 +154,7 @@ impl Client {
             socket_buffers: SocketBuffers::default(),
             heartbeat_broker: None,
             has_share_session: false,
+            kept_fetch: None,
             envelope: None,
             software: None,
             send_began: now,

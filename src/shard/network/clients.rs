@@ -262,6 +262,17 @@ impl Network {
         true
     }
 
+    /// Links the state of a completed fetch to its connection, for [`NetworkEvent::Abandoned`].
+    /// Returns false if the connection has closed, or already has such state.
+    pub(crate) fn keep_fetch(&mut self, key: Key, request: Key) -> bool {
+        let Some(client) = self.clients.get_mut(key) else { return false };
+        *client.kept_fetch.get_or_insert(request) == request
+    }
+
+    pub(crate) fn take_kept_fetch(&mut self, key: Key) -> Option<Key> {
+        self.clients.get_mut(key)?.kept_fetch.take()
+    }
+
     /// Records a valid ApiVersions request, with the name and version of the client's software.
     pub(crate) fn record_greeting(&mut self, key: Key, name: String, version: String) {
         let Some(client) = self.clients.get_mut(key) else { return };
@@ -465,6 +476,7 @@ impl Network {
         if let Busy::Exclusive(Some(request)) = client.busy {
             self.events.push_back(NetworkEvent::Abandoned(request));
         }
+        self.events.extend(client.kept_fetch.map(NetworkEvent::Abandoned));
         self.report_gone(cx, client.connection_id());
     }
 

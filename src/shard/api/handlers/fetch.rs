@@ -10,6 +10,8 @@
 //!    └── enough, or an error ──▶ reply ◀─┴── deadline
 //! ```
 
+mod cached_read;
+mod kept;
 mod response;
 mod subscription;
 
@@ -47,6 +49,7 @@ const NOT_DELIVERED: bool = false;
 /// The most partitions for which unused subscriptions keep memory, in total.
 const SPARE_PARTITIONS_MAX: usize = 8192;
 /// While memory is short, a session that holds some is closed after this time without a fetch.
+/// A subscription without a session is freed after it in any case.
 const UNUSED_SESSION_MS: u64 = 10_000;
 /// The interval at which a shard returns the slots of unused sessions to a node that has none left.
 const SESSION_SWEEP_MS: u64 = 10_000;
@@ -100,7 +103,7 @@ impl Handler<'_> {
         if body.replica.replica_id >= 0 && is_of_metadata(&body) {
             return self.fetch_metadata_log(request);
         }
-        match self.subscribe(&body, request.to.version >= TOPIC_IDS_FROM) {
+        match self.subscribe(request.to.client, &body, request.to.version >= TOPIC_IDS_FROM) {
             Ok((key, kind)) => self.begin_fetch(key, self.fetch_of(request, &body, kind)),
             Err(error) => self.refuse_fetch(&request.to, error),
         }
@@ -111,6 +114,7 @@ impl Handler<'_> {
     /// Returns its key among the parked requests. `by_id` means that the request has topic ids.
     fn subscribe(
         &mut self,
+        client: Key,
         body: &FetchRequestView<'_>,
         by_id: bool,
     ) -> Result<(Key, FetchKind), ErrorCode> {
@@ -119,11 +123,16 @@ impl Handler<'_> {
         // Epoch 0 requests a new session, and epoch -1 none. Both close the previous one.
         if (-1..=0).contains(&epoch) {
             self.close_session(id);
+            let kind = if epoch == 0 { FetchKind::Full } else { FetchKind::Sessionless };
+            if self.cx.setup.shards > 1
+                && let Some(key) = self.refill_subscription(client, body, by_id)
+            {
+                return Ok((key, kind));
+            }
 
             let mut subscription = self.api.fetches.spare.pop().unwrap_or_default();
             self.api.fetches.spare_partitions -= subscription.parts.capacity();
             subscription.parts.fill(body, topic_key(&self.cx.image, by_id));
-            let kind = if epoch == 0 { FetchKind::Full } else { FetchKind::Sessionless };
             return Ok((self.api.requests.insert(Pending::Fetch(subscription)), kind));
         }
 
@@ -194,6 +203,10 @@ impl Handler<'_> {
                 access_version: self.cx.access_version,
             },
             is_follower: replica.0 >= 0 && may_replicate(),
+            // A follower must report its position, and a redirect depends on other replicas.
+            caches_reads: self.cx.setup.shards > 1
+                && replica.0 < 0
+                && nearby_broker == BrokerId::NONE,
             min_bytes,
             max_bytes,
             has_negative_limit: body.max_bytes < 0,
@@ -213,12 +226,14 @@ impl Handler<'_> {
 
         // Without memory nothing is kept: the fetch does not wait, and it has no session.
         self.network.release_decoded(fetch.to.client);
-        if !fetch.is_follower && !subscription.reserve(&self.cx.setup.shared.memory.fetches) {
+        let budget = &self.cx.setup.shared.memory.fetches;
+        if !fetch.is_follower && !subscription.reserve(budget, fetch.caches_reads) {
             self.cx.report_backpressure(Resource::FetchMemory);
             if let Some(id) = subscription.session_id.take() {
                 self.api.fetches.sessions.close(id);
             }
             fetch.kind = FetchKind::Sessionless;
+            fetch.caches_reads = false;
             fetch.deadline = None;
         }
 
@@ -226,6 +241,9 @@ impl Handler<'_> {
         // Another requester may get other results, so the idle partitions are read again.
         if subscription.requester.replace(fetch.requester) != Some(fetch.requester) {
             subscription.parts.activate_all();
+            if fetch.caches_reads {
+                subscription.drop_cached_reads();
+            }
         }
 
         let may_read = |name: &str| {
@@ -346,9 +364,10 @@ impl Handler<'_> {
         }
 
         // `unused_at` is set only between fetches. Without it, the deadline is a long poll's.
-        let Some(id) = subscription.unused_at.take().and(subscription.session_id) else {
+        if subscription.unused_at.take().is_none() {
             return self.expire_fetch(key);
-        };
+        }
+        let Some(id) = subscription.session_id else { return self.free_kept_subscription(key) };
 
         // An unused session is closed only while memory is short, and else checked again later.
         let budget = &self.cx.setup.shared.memory.fetches;
@@ -371,13 +390,14 @@ impl Handler<'_> {
         }
     }
 
-    /// Cancels a fetch whose client has disconnected.
+    /// Cancels a fetch whose client has disconnected, or frees the subscription that it has kept.
     pub(crate) fn abandon_fetch(&mut self, key: Key) {
-        if let Some(Pending::Fetch(subscription)) = self.api.requests.get(key)
-            && let Some(fetch) = &subscription.fetch
-        {
+        let Some(Pending::Fetch(subscription)) = self.api.requests.get(key) else { return };
+        if let Some(fetch) = &subscription.fetch {
             self.network.finish_request(fetch.to.client, fetch.to.frame_bytes);
             self.end_fetch(key, NOT_DELIVERED);
+        } else if subscription.session_id.is_none() {
+            self.free_kept_subscription(key);
         }
     }
 
@@ -416,10 +436,12 @@ impl Handler<'_> {
         }
     }
 
-    /// Ends a subscription's fetch, and frees the subscription unless it belongs to a session.
-    /// `is_delivered` is true if the results were sent to the client.
+    /// Ends a subscription's fetch, and frees the subscription unless it belongs to a session or
+    /// is kept for its connection. `is_delivered` is true if the client was sent the results.
     fn end_fetch(&mut self, key: Key, is_delivered: bool) {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
+        let caching = subscription.fetch.as_ref().filter(|fetch| fetch.caches_reads);
+        let caching_client = caching.map(|fetch| fetch.to.client);
         subscription.fetch = None;
 
         if subscription.session_id.is_some() {
@@ -429,6 +451,13 @@ impl Handler<'_> {
                 subscription.set_timer(&mut self.api.deadlines, key);
             }
             return subscription.drop_results(is_delivered);
+        }
+
+        if let Some(client) = caching_client
+            && is_delivered
+            && self.keep_subscription(key, client)
+        {
+            return;
         }
 
         let Some(Pending::Fetch(mut subscription)) = self.api.requests.remove(key) else { return };

@@ -30,6 +30,12 @@ impl<M> World<M> {
         *busy_until = until.max(*busy_until);
     }
 
+    /// Keeps new messages from one shard to another from arriving before `until`.
+    pub fn delay_messages(&mut self, from: ShardId, to: ShardId, until: u64) {
+        let messages_until = &mut self.shards[index(to)].messages_until[index(from)];
+        *messages_until = until.max(*messages_until);
+    }
+
     /// Whether a write to `path` would hang now.
     pub fn is_disk_stalled(&self, path: &Path) -> bool {
         self.current_stall().is_some_and(|stall| path.starts_with(&stall.dir))

@@ -13,6 +13,7 @@ use millrace_net::fetch_session::{Entry, FetchSet};
 use millrace_replication::BrokerId;
 use millrace_replication::isr::FollowerFetch;
 
+use super::cached_read::CachedRead;
 use crate::shard::context::{
     Context, FetchMessage, PartitionId, PartitionRead, ReadDone, WaiterRef, Watch,
 };
@@ -20,7 +21,7 @@ use crate::shard::network::ReplyTo;
 use crate::shard::replicas::Replicas;
 
 /// The estimated work of reading one partition.
-const READ_NS: usize = 1_000;
+pub(super) const READ_NS: usize = 1_000;
 /// The memory of a partition, with an estimate for its index entry and its waiter.
 const PARTITION_BYTES: usize = size_of::<Entry<Part>>() + 128;
 /// A subscription with up to this many partitions is part of every connection's minimum.
@@ -35,7 +36,7 @@ pub(crate) struct Subscription {
     pub(super) requester: Option<Requester>,
     /// The id under which the session cache refers to this subscription.
     pub(super) session_id: Option<i32>,
-    /// When a session that holds a reservation counts as unused. It is set between fetches.
+    /// When the subscription counts as unused, if it holds something to free. It is set between fetches.
     pub(super) unused_at: Option<Mono>,
     /// The time for which the timer is set. It may be earlier than [`Self::deadline`].
     pub(super) timer: Option<Mono>,
@@ -82,6 +83,8 @@ pub(super) struct Fetch {
     pub requester: Requester,
     /// Whether the requester is authorized as a follower.
     pub is_follower: bool,
+    /// Whether reads on other shards are cached, and the subscription is kept without a session.
+    pub caches_reads: bool,
     pub min_bytes: u64,
     pub max_bytes: u32,
     pub has_negative_limit: bool,
@@ -104,6 +107,8 @@ pub(super) struct Part {
     pub reported: Option<(i64, i64)>,
     /// The waiter that the owning shard holds.
     pub waiter: Option<WaiterRef>,
+    /// The latest read on another shard, for as long as `waiter` shows that it is current.
+    pub cached: Option<Box<CachedRead>>,
     /// Whether the result of the latest read is missing or outdated.
     pub is_stale: bool,
     /// Whether the partition changed during the current fetch. It then stays active, because only
@@ -132,7 +137,7 @@ impl Fetch {
     /// Builds the read of a partition. It requests a waiter if the partition has none, and the
     /// fetch may wait or has a session.
     #[inline]
-    fn read_of(&self, entry: &Entry<Part>) -> PartitionRead {
+    pub(super) fn read_of(&self, entry: &Entry<Part>) -> PartitionRead {
         let request = &entry.request;
         let requester = &self.requester;
         let fetched = FollowerFetch {
@@ -164,7 +169,7 @@ impl Fetch {
 
     /// Stores a read result. As in Kafka, a negative limit fails only if there is data to read.
     #[inline]
-    fn store(&self, entry: &mut Entry<Part>, result: Result<ReadDone, ErrorCode>) {
+    pub(super) fn store(&self, entry: &mut Entry<Part>, result: Result<ReadDone, ErrorCode>) {
         let part = &mut entry.state;
         if let Ok(done) = part.result.insert(result) {
             part.waiter = part.waiter.or(done.waiter);
@@ -201,9 +206,9 @@ impl Subscription {
     /// Reserves the memory of the partitions. Returns whether the subscription may keep it. The
     /// last quarter of the budget is only for fetches that respond at once.
     #[inline]
-    pub(super) fn reserve(&mut self, budget: &Budget) -> bool {
+    pub(super) fn reserve(&mut self, budget: &Budget, caches_reads: bool) -> bool {
         let slots = self.parts.slot_count();
-        let bytes = slots * PARTITION_BYTES;
+        let bytes = slots * (PARTITION_BYTES + usize::from(caches_reads) * size_of::<CachedRead>());
         // A small subscription needs no reservation, and an unchanged one already has it.
         if slots <= UNCOUNTED_PARTITIONS_MAX
             || self.reservation.as_ref().is_some_and(|reserved| reserved.bytes() == bytes)
@@ -217,6 +222,10 @@ impl Subscription {
 
     /// Reads the stale partitions. `key` is the subscription's key among the parked requests.
     pub(super) fn read(&mut self, cx: &mut Context, replicas: &mut Replicas, key: Key) {
+        if self.fetch.as_ref().is_some_and(|fetch| fetch.caches_reads) {
+            self.read_remote(cx, replicas, key);
+        }
+
         let Some(fetch) = &mut self.fetch else { return };
         self.parts.for_each_active(|slot, entry| {
             let Part { id: Some(id), is_stale: true, .. } = entry.state else { return };
@@ -253,6 +262,7 @@ impl Subscription {
             Ok(_) | Err(_) => None,
         };
         fetch.store(entry, result);
+        fetch.cache_result(entry);
         cancelled
     }
 
@@ -260,6 +270,7 @@ impl Subscription {
     pub(super) fn on_woken(&mut self, cx: &mut Context, key: Key, slot: u32, waiter: WaiterRef) {
         let Some(Entry { state: part, .. }) = self.parts.activate(slot) else { return };
         part.waiter.take_if(|own| *own == waiter);
+        part.cached = None;
         part.is_stale = true;
         part.was_woken = true;
         self.is_woken = true;

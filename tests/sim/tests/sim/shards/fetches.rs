@@ -1,10 +1,17 @@
 //! The cost of fetches, and the slots of their sessions.
 
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use millrace_engine::{BatchBuilder, BatchSpec};
+use millrace_io::ShardId;
+use millrace_net::ErrorCode;
+use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use millrace_net::messages::produce::PartitionProduceData;
+use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
+use millrace_sim::plan::MS;
 
-use super::{MANY_SHARDS, call, connect, start};
-use crate::single_broker::{create_topic, run_for};
+use super::{MANY_SHARDS, call, connect, receive, start};
+use crate::single_broker::{create_topic, produce_request, run_for};
 
 const TOPIC: &str = "logs";
 const VERSION: i16 = 12;
@@ -70,4 +77,189 @@ fn polling_an_idle_session_sends_no_messages() {
         machine.message_batches - before
     });
     assert_eq!(costs.min(), Some(0));
+}
+
+const PARTITIONS: i32 = 64;
+const CONSUMER_SHARD: ShardId = ShardId(5);
+
+/// Reads all partitions. Without a session it rotates their order, as librdkafka does.
+struct Consumer {
+    link: Link,
+    positions: Vec<i64>,
+    /// The id and the next epoch of the session, if the consumer uses one.
+    session: Option<(i32, i32)>,
+    /// The partitions whose positions have changed since the latest request.
+    changed: Vec<i32>,
+    fetches: i32,
+}
+
+impl Consumer {
+    fn new(machine: &mut Machine, has_session: bool) -> Self {
+        Self {
+            link: connect(machine, CONSUMER_SHARD.0),
+            positions: vec![0; PARTITIONS as usize],
+            session: has_session.then_some((0, 0)),
+            changed: (0..PARTITIONS).collect(),
+            fetches: 0,
+        }
+    }
+
+    fn send(&mut self, machine: &mut Machine, max_wait_ms: i32) {
+        let mut listed = std::mem::take(&mut self.changed);
+        if self.session.is_none() {
+            listed = (0..PARTITIONS).map(|index| (index + self.fetches) % PARTITIONS).collect();
+        }
+
+        let positions = listed.into_iter().map(|index| (index, self.positions[index as usize]));
+        let (session_id, session_epoch) = self.session.unwrap_or((0, -1));
+        let request =
+            FetchRequest { session_id, session_epoch, ..full_fetch(positions, max_wait_ms) };
+        self.link.send(&mut machine.world, &request, VERSION);
+    }
+
+    /// Receives a response, and takes the records of each partition to be all that it has.
+    fn receive(&mut self, machine: &mut Machine) -> Vec<PartitionData> {
+        let response = receive::<FetchRequest>(machine, &mut self.link);
+        assert_eq!(response.error_code, 0);
+        let partitions: Vec<_> =
+            response.responses.into_iter().flat_map(|topic| topic.partitions).collect();
+
+        if let Some((id, epoch)) = &mut self.session {
+            *id = response.session_id;
+            *epoch += 1;
+        } else {
+            let requested = (0..PARTITIONS).map(|index| (index + self.fetches) % PARTITIONS);
+            assert!(partitions.iter().map(|data| data.partition_index).eq(requested));
+        }
+        self.fetches += 1;
+
+        for data in &partitions {
+            if data.records.as_ref().is_some_and(|records| !records.is_empty()) {
+                self.positions[data.partition_index as usize] = data.high_watermark;
+                self.changed.push(data.partition_index);
+            }
+        }
+        partitions
+    }
+
+    fn poll(&mut self, machine: &mut Machine) -> Vec<PartitionData> {
+        self.send(machine, 0);
+        self.receive(machine)
+    }
+}
+
+/// Writes one record to each of the partitions in one request.
+fn produce(machine: &mut Machine, link: &mut Link, partitions: &[i32]) {
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    builder.append(0, None, Some(b"line"), &[]);
+    let records = builder.build().expect("no codec");
+
+    let mut request = produce_request(TOPIC, 0, records.clone());
+    let data = |&index| PartitionProduceData { index, records: Some(records.clone()) };
+    request.topic_data[0].partition_data = partitions.iter().map(data).collect();
+    let response = call(machine, link, &request, 9);
+    assert!(response.responses[0].partition_responses.iter().all(|result| result.error_code == 0));
+}
+
+/// Returns the mean number of message batches for a write and for the fetches that receive it. The
+/// steps never overlap, which is the worst case for batching.
+fn messages_per_step(has_session: bool, partitions_of: impl Fn(i32) -> Vec<i32>) -> u64 {
+    const WARM_UP: i32 = 2;
+    const STEPS: i32 = 12;
+    let mut machine = start(MANY_SHARDS, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let mut producer = connect(&mut machine, 9);
+    let mut consumer = Consumer::new(&mut machine, has_session);
+    consumer.send(&mut machine, 600_000);
+
+    let mut written = 0;
+    let mut before = 0;
+    for step in 0..WARM_UP + STEPS {
+        run_for(&mut machine, 5);
+        if step == WARM_UP {
+            before = machine.message_batches;
+        }
+
+        let partitions = partitions_of(step);
+        produce(&mut machine, &mut producer, &partitions);
+        written += partitions.len() as i64;
+        while consumer.positions.iter().sum::<i64>() < written {
+            consumer.receive(&mut machine);
+            consumer.send(&mut machine, 600_000);
+        }
+    }
+
+    run_for(&mut machine, 5);
+    let messages = (machine.message_batches - before) / STEPS as u64;
+    println!("{messages} messages for each step, with a session: {has_session}");
+    messages
+}
+
+#[test]
+fn a_small_write_and_its_fetch_cost_at_most_16_messages() {
+    for has_session in [false, true] {
+        assert!(messages_per_step(has_session, |step| vec![step * 7 % PARTITIONS]) <= 16);
+    }
+}
+
+#[test]
+fn a_fetch_sees_each_acknowledged_record_although_its_wakeup_is_late() {
+    for has_session in [false, true] {
+        let mut machine = start(8, &[]);
+        create_topic(&mut machine, TOPIC, PARTITIONS);
+        let mut producer = connect(&mut machine, 1);
+        let mut consumer = Consumer::new(&mut machine, has_session);
+
+        // Each partition is written four times in a row, so its cached read is at its end.
+        for step in 0..32 {
+            let until = machine.world.time() + 100 * MS;
+            for owner in (0..8).map(ShardId) {
+                machine.world.delay_messages(owner, CONSUMER_SHARD, until);
+            }
+
+            produce(&mut machine, &mut producer, &[step / 4]);
+            consumer.poll(&mut machine);
+            assert_eq!(consumer.positions.iter().sum::<i64>(), i64::from(step) + 1);
+        }
+    }
+}
+
+#[test]
+fn a_fetch_without_a_session_notices_that_an_unchanged_partition_is_deleted() {
+    let mut machine = start(8, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let mut consumer = Consumer::new(&mut machine, false);
+    consumer.poll(&mut machine);
+
+    let topic_names = vec![TOPIC.to_owned()];
+    let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+    let mut admin = connect(&mut machine, 0);
+    call(&mut machine, &mut admin, &request, 5);
+    let unknown = ErrorCode::UnknownTopicOrPartition.code();
+    assert!(consumer.poll(&mut machine).iter().all(|data| data.error_code == unknown));
+}
+
+#[test]
+fn kept_waiters_end_when_they_are_not_listed_not_used_or_their_connection_closes() {
+    let mut machine = start(8, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let waiters_after = |machine: &mut Machine, ms| {
+        run_for(machine, ms);
+        machine.total(|counters| counters.fetch_waiters.get())
+    };
+
+    // The consumer's own shard has 8 of the partitions, which need no waiter.
+    let mut consumer = Consumer::new(&mut machine, false);
+    consumer.poll(&mut machine);
+    assert_eq!(waiters_after(&mut machine, 10), 56);
+    call(&mut machine, &mut consumer.link, &full_fetch([], 0), VERSION);
+    assert_eq!(waiters_after(&mut machine, 10), 0);
+
+    consumer.poll(&mut machine);
+    assert_eq!(waiters_after(&mut machine, 9_000), 56);
+    assert_eq!(waiters_after(&mut machine, 2_000), 0);
+
+    consumer.poll(&mut machine);
+    machine.world.client_close(consumer.link.client());
+    assert_eq!(waiters_after(&mut machine, 10), 0);
 }

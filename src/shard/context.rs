@@ -34,8 +34,8 @@ pub(crate) use millrace_wire::{PartitionId, TopicPartition};
 pub(crate) use owners::Owners;
 pub(crate) use partition::{
     Acks, AppendFailure, Appended, EndTransaction, FetchMessage, FutureLog, ListedOffset, LogSize,
-    MergeRequest, OffsetSpec, OwnerRequest, OwnerResponse, PartitionRead, ReadDone, ReadRedirect,
-    Verified, WaiterRef, Watch,
+    MergeRequest, OffsetSpec, OwnerRequest, OwnerResponse, PartitionRead, PushedRead, ReadDone,
+    ReadRedirect, StandingRead, Verified, WaiterRef, Watch, WokenRead,
 };
 pub(crate) use received::ReceivedByTopic;
 pub(crate) use recent_append::RecentAppend;

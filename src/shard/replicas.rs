@@ -45,13 +45,14 @@ use std::sync::Arc;
 
 use millrace_engine::{DeletedRecords, Offset, Shedding};
 use millrace_io::deadlines::Deadlines;
+use millrace_io::slab::Key;
 use millrace_io::{Completion, FileRef, IoError, Mono, Token};
 use millrace_replication::BrokerId;
 use millrace_replication::isr::Proposal;
 use millrace_replication::report::ReplicaReport;
 use millrace_wire::Uuid;
 
-use crate::shard::context::{Context, MessageBatch, PartitionId, TopicPartition};
+use crate::shard::context::{Context, MessageBatch, PartitionId, StandingRead, TopicPartition};
 use crate::shard::network::{Network, PeerEvent};
 use crate::shard::replicas::compaction::checkpoints::{CleanerCheckpoints, CleanerKey};
 use crate::shard::replicas::compaction::{Compactions, CompactionsMut};
@@ -180,6 +181,8 @@ pub(crate) struct Replicas {
     image_changes: ImageChanges,
     merges: merging::Merges,
     waiters: Waiters,
+    /// The reads that some of the waiters of other shards have, by the waiter's key.
+    standing_reads: BTreeMap<Key, StandingRead>,
     wals: Wals,
     followers: Followers,
     /// When each follower last fetched from any shard, in ms.
@@ -212,6 +215,7 @@ impl Replicas {
             image_changes: ImageChanges::default(),
             merges: merging::Merges::new(cx),
             waiters: Waiters::default(),
+            standing_reads: BTreeMap::new(),
             wals: Wals::default(),
             followers: Followers::new(),
             fetched_ms: BTreeMap::new(),

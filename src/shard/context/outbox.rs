@@ -48,7 +48,8 @@ impl Outbox {
             Some(bytes) => self.work_bytes += bytes,
             None => batch.needs_thread = true,
         }
-        batch.has_wakeups |= matches!(message, Message::Fetch(FetchMessage::Wake(..)));
+        batch.has_wakeups |=
+            matches!(message, Message::Fetch(FetchMessage::Wake(..) | FetchMessage::Pushed(_)));
         batch.messages.push(message);
     }
 
@@ -93,7 +94,10 @@ impl Outbox {
 fn work_bytes(message: &Message) -> Option<usize> {
     let Message::OwnerRequest { request, .. } = message else {
         let Message::Fetch(message) = message else { return None };
-        let needs_thread = matches!(message, FetchMessage::Wake(..) | FetchMessage::Resume(_));
+        let needs_thread = matches!(
+            message,
+            FetchMessage::Wake(..) | FetchMessage::Pushed(_) | FetchMessage::Resume(_)
+        );
         return if needs_thread { None } else { Some(0) };
     };
 

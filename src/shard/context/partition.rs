@@ -16,6 +16,7 @@ use millrace_replication::BrokerId;
 use millrace_replication::isr::FollowerFetch;
 use millrace_share::{StateRequest, StateResult};
 use millrace_transactions::{Decision, Producer, Protocol, TxnRequest, TxnResponse};
+use millrace_wire::PartitionId;
 
 use crate::shard::context::recent_append::RecentAppend;
 use crate::shard::context::shares::{ShareRequest, ShareResponse};
@@ -320,6 +321,12 @@ impl ReadDone {
 pub(crate) enum FetchMessage {
     /// A partition has changed, which has consumed this waiter.
     Wake(Ticket, WaiterRef),
+    /// Like `Wake`, with the result of the waiter's standing read.
+    Pushed(Box<PushedRead>),
+    /// The owner is to run this read when it wakes the waiter.
+    SetStandingRead(Box<(WaiterRef, PartitionRead)>),
+    /// The owner has woken a waiter with a standing read, and sends this to itself.
+    RunStandingRead(Box<WokenRead>),
     /// A fetch no longer waits for a partition.
     Unwatch(WaiterRef),
     /// The receiver sends [`Self::Resume`] to this shard, after the wake-ups that it has sent.
@@ -328,6 +335,30 @@ pub(crate) enum FetchMessage {
     Resume(Key),
     /// This follower has just sent a fetch.
     FollowerFetched(BrokerId),
+}
+
+/// A read that the owner runs when it wakes a waiter, on behalf of a consumer at the end of the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StandingRead {
+    pub read: PartitionRead,
+    /// How often it runs again after the next time, without a message from the consumer's shard.
+    pub repeats: u8,
+}
+
+/// A standing read whose waiter has been consumed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WokenRead {
+    pub id: PartitionId,
+    pub ticket: Ticket,
+    pub waiter: WaiterRef,
+    pub standing: StandingRead,
+}
+
+/// The result of a standing read. It names the waiter that replaces the consumed one.
+#[derive(Debug)]
+pub(crate) struct PushedRead {
+    pub woken: WokenRead,
+    pub done: ReadDone,
 }
 
 /// An instruction that a client receives instead of records.

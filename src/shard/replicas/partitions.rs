@@ -7,6 +7,7 @@ mod reads;
 mod recent_appends;
 mod rejections;
 mod requests;
+mod standing_reads;
 pub(super) mod tiering;
 
 use std::cell::Cell;

@@ -342,7 +342,15 @@ impl Handler<'_> {
                     subscription.on_woken(self.cx, ticket.request, ticket.item, waiter);
                 }
             }
-            FetchMessage::Unwatch(waiter) => self.replicas.unwatch(self.cx, Some(waiter)),
+            FetchMessage::Pushed(pushed) => self.on_pushed(*pushed),
+            FetchMessage::SetStandingRead(message) => {
+                let (waiter, read) = *message;
+                self.replicas.set_standing_read(waiter, read);
+            }
+            FetchMessage::RunStandingRead(woken) => {
+                self.replicas.run_standing_read(self.cx, *woken);
+            }
+            FetchMessage::Unwatch(waiter) => self.replicas.unwatch_remote(self.cx, waiter),
             FetchMessage::Barrier(origin, key) => self.cx.send(origin, FetchMessage::Resume(key)),
             FetchMessage::Resume(key) => {
                 if let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) {
@@ -368,6 +376,12 @@ impl Handler<'_> {
             return self.expire_fetch(key);
         }
         let Some(id) = subscription.session_id else { return self.free_kept_subscription(key) };
+
+        // Records that were pushed since the latest fetch keep their files open.
+        subscription.drop_cached_reads();
+        if subscription.reservation.is_none() {
+            return;
+        }
 
         // An unused session is closed only while memory is short, and else checked again later.
         let budget = &self.cx.setup.shared.memory.fetches;
@@ -445,8 +459,8 @@ impl Handler<'_> {
         subscription.fetch = None;
 
         if subscription.session_id.is_some() {
-            // A session that holds reserved memory may be closed if it stays unused.
-            if subscription.reservation.is_some() {
+            // A session that stays unused may have to give up reserved memory or pushed records.
+            if subscription.reservation.is_some() || caching_client.is_some() {
                 subscription.unused_at = Some(self.cx.now.mono.plus_ms(UNUSED_SESSION_MS));
                 subscription.set_timer(&mut self.api.deadlines, key);
             }

@@ -10,7 +10,7 @@ use millrace_net::ErrorCode;
 use super::Partition;
 use crate::shard::context::{
     Context, FetchMessage, OwnerRequest, PartitionId, PartitionRead, ReadDone, ReadRedirect,
-    WaiterRef, Watch,
+    WaiterRef, Watch, WokenRead,
 };
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::throttles::Side;
@@ -25,16 +25,24 @@ impl Replicas {
         read: &PartitionRead,
     ) -> Option<Result<ReadDone, ErrorCode>> {
         // A healthy partition of this shard is read directly. All others take the general path.
-        if let Some(key) = self.partitions.by_id.get(&id).copied()
-            && self.partitions.slab.get(key).is_some_and(|partition| {
-                partition.is_ready() && !partition.has_failed() && !partition.waits_for_tier
-            })
-            && !cx.is_handed_over(id)
-        {
-            return self.read_locally(cx, key.slot, ticket, read);
+        if let Some(slot) = self.healthy_slot(cx, id) {
+            return self.read_locally(cx, slot, ticket, read);
         }
         self.request(cx, id, ticket, OwnerRequest::Read(*read));
         None
+    }
+
+    /// Returns the slot of a partition if this shard owns it and can read it.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "every fetch passes it")]
+    pub(super) fn healthy_slot(&self, cx: &Context, id: PartitionId) -> Option<u32> {
+        let key = self.partitions.by_id.get(&id).copied()?;
+        let partition = self.partitions.slab.get(key)?;
+        let is_healthy = partition.is_ready()
+            && !partition.has_failed()
+            && !partition.waits_for_tier
+            && !cx.is_handed_over(id);
+        is_healthy.then_some(key.slot)
     }
 
     /// Reads a partition of this shard. Returns `None` if the read waits for the disk.
@@ -203,7 +211,15 @@ impl Replicas {
         }
 
         self.waiters.drain(&mut partition.waiters, |key, ticket| {
-            cx.send(ticket.origin, FetchMessage::Wake(ticket, WaiterRef { shard: cx.id, key }));
+            let waiter = WaiterRef { shard: cx.id, key };
+            if ticket.origin != cx.id
+                && let Some(standing) = self.standing_reads.remove(&key)
+            {
+                let woken = WokenRead { id: partition.id, ticket, waiter, standing };
+                cx.send(cx.id, FetchMessage::RunStandingRead(Box::new(woken)));
+            } else {
+                cx.send(ticket.origin, FetchMessage::Wake(ticket, waiter));
+            }
         });
         cx.counters.fetch_waiters.set(self.waiters.count());
     }
@@ -211,7 +227,7 @@ impl Replicas {
 
 impl Partition {
     /// Returns the error or the instruction that a reader gets instead of records, if any.
-    fn check_read(
+    pub(super) fn check_read(
         &self,
         cx: &Context,
         read: &PartitionRead,
@@ -226,7 +242,7 @@ impl Partition {
     }
 
     #[inline]
-    fn read_request(&self, read: &PartitionRead, ticket: Ticket) -> ReadRequest {
+    pub(super) fn read_request(&self, read: &PartitionRead, ticket: Ticket) -> ReadRequest {
         ReadRequest {
             offset: Offset(read.offset),
             limit: self.read_limit(read),

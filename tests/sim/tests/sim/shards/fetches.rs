@@ -203,6 +203,47 @@ fn a_small_write_and_its_fetch_cost_at_most_16_messages() {
 }
 
 #[test]
+fn a_write_to_all_partitions_and_its_fetches_cost_at_most_256_messages() {
+    for has_session in [false, true] {
+        assert!(messages_per_step(has_session, |_| (0..PARTITIONS).collect()) <= 256);
+    }
+}
+
+#[test]
+fn a_consumer_that_stops_fetching_causes_a_bounded_number_of_messages() {
+    let mut machine = start(8, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let mut producer = connect(&mut machine, 1);
+    let mut consumer = Consumer::new(&mut machine, false);
+    consumer.poll(&mut machine);
+    consumer.poll(&mut machine);
+
+    let all: Vec<i32> = (0..PARTITIONS).collect();
+    let waiters = [(); 3].map(|()| {
+        produce(&mut machine, &mut producer, &all);
+        machine.total(|counters| counters.fetch_waiters.get())
+    });
+    assert_eq!(waiters, [56, 56, 0]);
+}
+
+#[test]
+fn a_fetch_does_not_take_pushed_records_that_start_after_its_offset() {
+    let mut machine = start(8, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let mut producer = connect(&mut machine, 1);
+    let mut consumer = Consumer::new(&mut machine, false);
+    consumer.poll(&mut machine);
+    consumer.poll(&mut machine);
+
+    // The second write's result replaces the first one's.
+    let all: Vec<i32> = (0..PARTITIONS).collect();
+    produce(&mut machine, &mut producer, &all);
+    produce(&mut machine, &mut producer, &all);
+    let starts_at_0 = |data: &PartitionData| data.records.as_ref().unwrap()[..8] == [0; 8];
+    assert!(consumer.poll(&mut machine).iter().all(starts_at_0));
+}
+
+#[test]
 fn a_fetch_sees_each_acknowledged_record_although_its_wakeup_is_late() {
     for has_session in [false, true] {
         let mut machine = start(8, &[]);

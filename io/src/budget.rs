@@ -1,8 +1,8 @@
 //! A memory budget that all shards share.
 //!
 //! A [`Reservation`] returns its bytes when it is dropped, on whichever thread, so a budget counts
-//! exactly the buffers that are alive. Only large buffers are counted here, for which a lock costs
-//! little.
+//! exactly the buffers that are alive. The budget's lock protects only its queue, and is not taken
+//! while no reservation waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,9 +21,11 @@ pub struct Budget(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// The atomics change only under the lock, and are read without it.
     limit: AtomicUsize,
     used: AtomicUsize,
+    /// The two flags change only under the lock. A new waiter sets this one before it reads `used`,
+    /// and a release changes `used` before it reads this one, so one of them grants the waiter.
+    has_waiters: AtomicBool,
     has_wakeups: AtomicBool,
     queue: Mutex<Queue>,
 }
@@ -67,6 +69,7 @@ impl Budget {
         Self(Arc::new(Shared {
             limit: AtomicUsize::new(limit),
             used: AtomicUsize::new(0),
+            has_waiters: AtomicBool::new(false),
             has_wakeups: AtomicBool::new(false),
             queue: Mutex::default(),
         }))
@@ -92,17 +95,25 @@ impl Budget {
     }
 
     /// Returns whether a reservation is waiting.
+    #[inline]
     pub fn has_waiters(&self) -> bool {
-        !self.lock().waiting.is_empty()
+        self.0.has_waiters.load(Ordering::SeqCst)
     }
 
     /// Reserves `bytes`, or queues the reservation if they do not fit or others are waiting. If a
     /// queued reservation has a `waiter`, [`Self::take_wakeups`] returns that after the grant.
     pub fn reserve(&self, bytes: usize, waiter: Option<Waiter>) -> Reservation {
-        let mut queue = self.lock();
         // Overtaking the queue could starve a large reservation.
-        if queue.waiting.is_empty() && self.fits(bytes) {
-            return self.grant(bytes);
+        if !self.has_waiters() && self.take(bytes) {
+            return self.granted(bytes);
+        }
+
+        // Bytes may have been released since that attempt, by a thread that saw no waiter.
+        let mut queue = self.lock();
+        self.0.has_waiters.store(true, Ordering::SeqCst);
+        if queue.waiting.is_empty() && self.take(bytes) {
+            self.0.has_waiters.store(false, Ordering::SeqCst);
+            return self.granted(bytes);
         }
 
         let number = queue.next_number;
@@ -116,16 +127,14 @@ impl Budget {
 
     /// Reserves `bytes` if no reservation is waiting and `headroom` remains free afterwards.
     pub fn try_reserve(&self, bytes: usize, headroom: usize) -> Option<Reservation> {
-        let queue = self.lock();
-        let fits = queue.waiting.is_empty() && self.used() + bytes + headroom <= self.limit();
-        fits.then(|| self.grant(bytes))
+        let fits = |used| used + bytes + headroom <= self.limit();
+        (!self.has_waiters() && self.take_if(bytes, fits)).then(|| self.granted(bytes))
     }
 
     /// Counts `bytes` that are already in use, even if that exceeds the limit.
     pub fn charge(&self, bytes: usize) -> Reservation {
-        // The lock keeps `used` from changing between another thread's check and its grant.
-        let _queue = self.lock();
-        self.grant(bytes)
+        self.0.used.fetch_add(bytes, Ordering::SeqCst);
+        self.granted(bytes)
     }
 
     /// Returns whether [`Self::take_wakeups`] would return anything.
@@ -141,13 +150,18 @@ impl Budget {
         std::mem::take(&mut queue.wakeups)
     }
 
-    /// Returns whether `bytes` can be granted. An unused budget grants any size.
-    fn fits(&self, bytes: usize) -> bool {
-        self.used() == 0 || self.used() + bytes <= self.limit()
+    /// Counts `bytes` as used if they fit, and returns whether they did. An unused budget grants any
+    /// size.
+    fn take(&self, bytes: usize) -> bool {
+        self.take_if(bytes, |used| used == 0 || used + bytes <= self.limit())
     }
 
-    fn grant(&self, bytes: usize) -> Reservation {
-        self.0.used.fetch_add(bytes, Ordering::Relaxed);
+    fn take_if(&self, bytes: usize, fits: impl Fn(usize) -> bool) -> bool {
+        let add = |used| fits(used).then(|| used + bytes);
+        self.0.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok()
+    }
+
+    fn granted(&self, bytes: usize) -> Reservation {
         Reservation { budget: self.clone(), bytes, number: None }
     }
 
@@ -155,7 +169,7 @@ impl Budget {
     fn grant_waiting(&self, queue: &mut Queue) {
         while let Some(number) = queue.next() {
             let (bytes, waiter) = queue.waiting[&number];
-            if !self.fits(bytes) {
+            if !self.take(bytes) {
                 break;
             }
 
@@ -163,9 +177,9 @@ impl Budget {
             // Grants alternate between the oldest waiter and the latest new one.
             queue.prefers_new = !queue.prefers_new;
             queue.wakeups.extend(waiter);
-            self.0.used.fetch_add(bytes, Ordering::Relaxed);
             self.0.has_wakeups.store(!queue.wakeups.is_empty(), Ordering::Relaxed);
         }
+        self.0.has_waiters.store(!queue.waiting.is_empty(), Ordering::SeqCst);
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
@@ -224,12 +238,15 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut queue = self.budget.lock();
-        let was_waiting = self.number.is_some_and(|number| queue.remove(number));
+        let budget = &self.budget;
+        let was_waiting = self.number.is_some_and(|number| budget.lock().remove(number));
         if !was_waiting {
-            self.budget.0.used.fetch_sub(self.bytes, Ordering::Relaxed);
+            budget.0.used.fetch_sub(self.bytes, Ordering::SeqCst);
         }
-        self.budget.grant_waiting(&mut queue);
+
+        if budget.has_waiters() {
+            budget.grant_waiting(&mut budget.lock());
+        }
     }
 }
 
@@ -266,6 +283,40 @@ mod tests {
 
         drop(first);
         assert!(large.is_granted() && !last.is_granted());
+    }
+
+    #[test]
+    fn reservations_that_need_not_wait_take_no_lock() {
+        let budget = Budget::new(10);
+        let (done, is_done) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            let _queue = budget.lock();
+            scope.spawn(|| {
+                drop((budget.reserve(4, None), budget.try_reserve(4, 0), budget.charge(4)));
+                done.send(()).unwrap();
+            });
+            is_done.recv_timeout(std::time::Duration::from_mins(1)).unwrap();
+        });
+    }
+
+    #[test]
+    fn competing_threads_never_exceed_the_limit_and_every_waiter_is_granted() {
+        let budget = Budget::new(10);
+        let compete = || {
+            for _ in 0..20_000 {
+                let reservation = budget.reserve(6, None);
+                while !reservation.is_granted() {
+                    std::thread::yield_now();
+                }
+                assert_eq!(budget.used(), 6);
+            }
+        };
+
+        std::thread::scope(|scope| {
+            scope.spawn(compete);
+            compete();
+        });
+        assert!(budget.used() == 0 && !budget.has_waiters());
     }
 
     #[test]

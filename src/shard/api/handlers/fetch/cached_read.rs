@@ -34,8 +34,9 @@ impl CachedRead {
         let done = std::mem::replace(&mut self.done, offsets);
         let is_same_reader = self.id == id
             && self.read.read_committed == read.read_committed
-            && self.read.current_leader_epoch == read.current_leader_epoch;
-        if !is_same_reader {
+            && self.read.current_leader_epoch == read.current_leader_epoch
+            && self.read.last_fetched_epoch == read.last_fetched_epoch;
+        if !is_same_reader || read.offset != self.read.offset && may_diverge(read) {
             return None;
         }
 
@@ -48,12 +49,17 @@ impl CachedRead {
     }
 }
 
+/// Returns whether only the owner can tell if a reader has diverged at a later offset than before. The
+/// leader's own epoch lasts until the end of the log, whereas an earlier one may end anywhere.
+const fn may_diverge(read: &PartitionRead) -> bool {
+    read.last_fetched_epoch >= 0 && read.last_fetched_epoch != read.current_leader_epoch
+}
+
 impl Fetch {
-    /// Returns whether the reads of a partition are cached. A request with an epoch to compare or a
-    /// log start offset gets more than the offsets in its response.
-    fn caches(&self, entry: &Entry<Part>) -> bool {
-        let request = &entry.request;
-        self.caches_reads && request.last_fetched_epoch < 0 && request.log_start_offset < 0
+    /// Returns whether the reads of a partition are cached. A request with a log start offset may be a
+    /// mirror's, whose response also depends on the progress of compaction.
+    const fn caches(&self, entry: &Entry<Part>) -> bool {
+        self.caches_reads && entry.request.log_start_offset < 0
     }
 
     /// Caches the result that has just been stored, if a waiter covers it.

@@ -23,6 +23,9 @@ fn full_fetch(positions: impl IntoIterator<Item = (i32, i64)>, max_wait_ms: i32)
     let partitions = positions.into_iter().map(|(partition, fetch_offset)| FetchPartition {
         partition,
         fetch_offset,
+        // These are the epochs of a new partition, as kafka-python sends them.
+        current_leader_epoch: 0,
+        last_fetched_epoch: if fetch_offset > 0 { 0 } else { -1 },
         partition_max_bytes: 1 << 20,
         ..FetchPartition::default()
     });
@@ -164,7 +167,7 @@ fn produce(machine: &mut Machine, link: &mut Link, partitions: &[i32]) {
 /// Returns the mean number of message batches for a write and for the fetches that receive it. The
 /// steps never overlap, which is the worst case for batching.
 fn messages_per_step(has_session: bool, partitions_of: impl Fn(i32) -> Vec<i32>) -> u64 {
-    const WARM_UP: i32 = 2;
+    const WARM_UP: i32 = 3;
     const STEPS: i32 = 12;
     let mut machine = start(MANY_SHARDS, &[]);
     create_topic(&mut machine, TOPIC, PARTITIONS);
@@ -278,6 +281,30 @@ fn a_fetch_without_a_session_notices_that_an_unchanged_partition_is_deleted() {
     call(&mut machine, &mut admin, &request, 5);
     let unknown = ErrorCode::UnknownTopicOrPartition.code();
     assert!(consumer.poll(&mut machine).iter().all(|data| data.error_code == unknown));
+}
+
+#[test]
+fn a_fetch_at_the_end_is_checked_again_if_its_epochs_change() {
+    let mut machine = start(8, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let mut link = connect(&mut machine, 5);
+    let request = full_fetch((0..PARTITIONS).map(|index| (index, 0)), 0);
+
+    for (epochs, error) in
+        [((7, -1), ErrorCode::UnknownLeaderEpoch), ((0, 7), ErrorCode::OffsetOutOfRange)]
+    {
+        call(&mut machine, &mut link, &request, VERSION);
+        let mut changed = request.clone();
+        for partition in &mut changed.topics[0].partitions {
+            partition.current_leader_epoch = epochs.0;
+            partition.last_fetched_epoch = epochs.1;
+        }
+
+        let response = call(&mut machine, &mut link, &changed, VERSION);
+        assert!(
+            response.responses[0].partitions.iter().all(|data| data.error_code == error.code())
+        );
+    }
 }
 
 #[test]

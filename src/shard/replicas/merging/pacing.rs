@@ -15,8 +15,9 @@ pub(super) type SenderId = (ShardId, Key);
 const FLEET_SENDERS_MIN: usize = 16;
 /// A sender that was silent in a window opens no other for this many times as long.
 const BACKOFF_FACTOR: u64 = 20;
-/// Each steady window excuses one later silent window of its partition, up to this many.
-const EXCUSED_SILENCES_MAX: u8 = 4;
+/// Each steady window excuses one later silent window of its partition, up to this many. With three
+/// random arrivals in a window, three windows in ten are silent, and often several in a row.
+const EXCUSED_SILENCES_MAX: u8 = 16;
 
 /// The recent small batches of one partition.
 #[derive(Debug, Default)]
@@ -113,18 +114,29 @@ impl Backoffs {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_steady_window_excuses_one_silent_window() {
+    /// Runs windows of 100 ms with these last arrivals, and returns which of them cause a backoff.
+    fn backoffs(last_arrivals_ms: &[u64]) -> Vec<bool> {
         let sender = (ShardId(0), Key { slot: 0, generation: 0 });
         let mut arrivals = Arrivals::default();
         let mut end = Mono(0);
 
-        let backoffs = [10, 90, 10, 10].map(|last_arrival_ms| {
+        let run_window = |last_arrival_ms: &u64| {
             let start = end;
             end = start.plus_ms(100);
-            arrivals.record(start.plus_ms(last_arrival_ms), sender, 100, true);
+            arrivals.record(start.plus_ms(*last_arrival_ms), sender, 100, true);
             arrivals.end_window(start, end, std::iter::once(sender)).is_some()
-        });
-        assert_eq!(backoffs, [true, false, false, true]);
+        };
+        last_arrivals_ms.iter().map(run_window).collect()
+    }
+
+    #[test]
+    fn a_steady_window_excuses_one_silent_window() {
+        assert_eq!(backoffs(&[10, 90, 10, 10]), [true, false, false, true]);
+    }
+
+    #[test]
+    fn a_steady_period_excuses_a_bounded_series_of_silent_windows() {
+        let backoffs = backoffs(&[[90; 100], [10; 100]].concat());
+        assert_eq!(backoffs.iter().position(|has_backoff| *has_backoff), Some(116));
     }
 }

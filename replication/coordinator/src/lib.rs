@@ -771,6 +771,9 @@ impl GroupCoordinator {
                 GroupRecord::Offset(key, value) => {
                     self.end_commit(key, value.as_ref());
                     self.replay_offset(key, value.as_ref());
+                    if matches!(continuation, Continuation::DeleteOffsets { .. }) {
+                        self.delete_from_deleting(key);
+                    }
                 }
                 // The in-memory group is already at or beyond the state in this record.
                 GroupRecord::Group(name, _) => {
@@ -780,6 +783,17 @@ impl GroupCoordinator {
                 }
                 // `on_change_committed` replays these.
                 GroupRecord::Consumer(..) | GroupRecord::Share(..) | GroupRecord::Streams(..) => {}
+            }
+        }
+    }
+
+    /// Deletes an offset of a group whose own deletion began later, and which fetches still see.
+    fn delete_from_deleting(&mut self, key: &OffsetKey) {
+        for append in self.cx.appends.values_mut() {
+            if let Continuation::DeleteGroup { group, .. } = &mut append.continuation
+                && *group.name == *key.group
+            {
+                group.offsets.replay(key, None);
             }
         }
     }

@@ -200,6 +200,19 @@ fn offset_deletion_waits_for_an_in_flight_group_deletion() {
 }
 
 #[test]
+fn a_deleted_offset_is_gone_while_a_later_deletion_of_its_group_is_in_flight() {
+    let mut bench = Bench::without_delay();
+    bench.commit("", -1, 5);
+    bench.holds_appends = true;
+    let offset = bench.begin_delete_offset();
+    bench.request(GroupRequest::Delete { group_id: "g".to_owned() });
+
+    bench.commit_first_held();
+    assert_eq!(bench.offset_deleted(offset), (ErrorCode::None, ErrorCode::None));
+    assert_eq!(bench.fetch(), -1);
+}
+
+#[test]
 fn waiting_deletions_run_after_a_failed_group_deletion() {
     let mut bench = Bench::without_delay();
     bench.commit("", -1, 5);

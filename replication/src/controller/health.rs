@@ -78,12 +78,17 @@ impl ClusterState {
     }
 
     /// Whether the broker has witnesses, and none of them reaches it. Apache Kafka and earlier versions
-    /// do not report, and so count as reaching it.
+    /// report nothing in their heartbeats, and so count as reaching it.
+    ///
+    /// A new controller has no heartbeats yet. That must not make a sick broker look reachable again.
     pub fn is_unreachable(&self, broker: BrokerId) -> bool {
-        let mut reports = witnesses(self.image(), broker).map(|id| self.health_of(id)).peekable();
-        reports.peek().is_some()
-            && reports
-                .all(|report| report.is_some_and(|report| report.unreachable.contains(&broker)))
+        let is_sick = self.is_sick(broker);
+        let fails_to_reach = |witness| {
+            self.health_of(witness).map_or(is_sick, |report| report.unreachable.contains(&broker))
+        };
+
+        let mut witnesses = witnesses(self.image(), broker).peekable();
+        witnesses.peek().is_some() && witnesses.all(fails_to_reach)
     }
 
     fn has_no_substitute(&self, partition: &Partition, broker: BrokerId) -> bool {

@@ -62,3 +62,12 @@ fn broker_is_unreachable_only_if_all_witnesses_agree() {
         assert_eq!(report(&mut cluster, 1, HealthReport::default()).is_unreachable, is_unreachable);
     }
 }
+
+#[test]
+fn sick_broker_stays_unreachable_until_a_witness_reports_that_it_is_not() {
+    let mut cluster = cluster();
+    assert!(report(&mut cluster, 1, SICK).is_unreachable);
+
+    report(&mut cluster, 2, HealthReport::default());
+    assert!(!report(&mut cluster, 1, SICK).is_unreachable);
+}

@@ -68,7 +68,10 @@ fn the_logs_preset_prints_its_settings_and_config_overrides_them() {
     assert_eq!(broker.query("topic describe b")[0]["configs"], created["configs"]);
 
     let printed = broker.ok(&["topic", "create", "b", "--preset=logs", "--if-not-exists"], b"");
-    assert!(printed.contains("not applied") && printed.contains("topic alter b --set"), "{printed}");
+    assert!(
+        printed.contains("not applied") && printed.contains("topic alter b --set"),
+        "{printed}"
+    );
 }
 
 #[test]

@@ -103,6 +103,9 @@ fn a_new_owner_replays_the_write_ahead_log_of_the_previous_one() {
 
         machine.lose_power();
         assert_eq!(KEPT.map(|topic| high_watermark(&mut machine, topic, 0)), [Ok(4); 2]);
+
+        // The node may serve before it has replaced its checkpoints.
+        run_for(&mut machine, 2_000);
         assert_eq!(checkpointed(&machine), ["0:c-0", "1:a-0"]);
     }
 }

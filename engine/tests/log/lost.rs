@@ -147,7 +147,8 @@ fn first_segments_that_were_sealed_after_the_last_checkpoint_are_lost_with_their
 
         rig.open(Opening { checkpoint, is_same_boot, guards_start: true, ..Opening::default() });
         rig.run_for_ms(5_000);
-        assert_eq!(unreadable_offsets(&mut rig), Vec::from_iter((0..start).step_by(2)));
+        let lost: Vec<i64> = (0..start).step_by(2).collect();
+        assert_eq!(unreadable_offsets(&mut rig), lost);
     }
 }
 

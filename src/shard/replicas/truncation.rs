@@ -9,8 +9,8 @@
 //! - Otherwise both histories hold committed records. The leader's continues, and the follower
 //!   renames its directory to `…-stray` for the operator and replicates the partition again.
 //!
-//! A follower's high watermark lags, by up to a checkpoint interval after a crash. If the leader is
-//! known to have lost records, those above it may therefore have been committed too.
+//! A follower's high watermark lags, by up to a checkpoint interval after a crash. Records above it
+//! therefore count as committed if they continue a log that is known to have lost its end there.
 
 use millrace_engine::{Log, Offset};
 use millrace_replication::loss::Losses;
@@ -29,39 +29,26 @@ pub(crate) struct Divergence {
     pub(super) leader_high_watermark: i64,
 }
 
-/// What is known about a follower's records from a divergence on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tail {
-    Uncommitted,
-    /// The records below this offset were committed, or they continue a log that has lost its end.
-    Committed(i64),
-    /// Either these records or the leader's may have been committed.
-    Contested,
-}
-
-impl Tail {
-    fn of(cx: &Context, id: PartitionId, topic: &str, log: &Log, offset: i64) -> Self {
-        let first = offset.max(log.log_start_offset().0);
-        if log.high_watermark().0 > first {
-            return Self::Committed(log.high_watermark().0);
-        }
-        // A mirror copies lost records again.
-        if log.log_end_offset().0 <= first || log.spec().config.is_mirrored {
-            return Self::Uncommitted;
-        }
-
-        let losses = Losses::of(&cx.image, topic, id.index);
-        let epoch = log.epoch_of(Offset(first));
-        // The leader has its loss recorded before it leaves the recovering state.
-        let is_recovering =
-            cx.partition_metadata(id).is_some_and(|metadata| metadata.leader_recovery_state != 0);
-        match epoch.and_then(|epoch| losses.end_after(epoch.0, offset)) {
-            Some(end) if end == offset => Self::Committed(log.log_end_offset().0),
-            Some(_) => Self::Contested,
-            None if is_recovering => Self::Contested,
-            None => Self::Uncommitted,
-        }
+/// Returns the end of a follower's committed records, if any may lie at or after `offset`.
+fn committed_end(
+    cx: &Context,
+    id: PartitionId,
+    topic: &str,
+    log: &Log,
+    offset: i64,
+) -> Option<i64> {
+    let first = offset.max(log.log_start_offset().0);
+    if log.high_watermark().0 > first {
+        return Some(log.high_watermark().0);
     }
+    // A mirror copies lost records again.
+    if log.log_end_offset().0 <= first || log.spec().config.is_mirrored {
+        return None;
+    }
+
+    let epoch = log.epoch_of(Offset(first))?;
+    let lost_from = Losses::of(&cx.image, topic, id.index).end_after(epoch.0, offset)?;
+    (lost_from == offset).then_some(log.log_end_offset().0)
 }
 
 impl Replicas {
@@ -79,28 +66,20 @@ impl Replicas {
             return true;
         }
 
-        let tail = Tail::of(cx, id, &partition.topic, &partition.log, offset);
-        let problem = match tail {
-            Tail::Uncommitted => return true,
-            Tail::Committed(end) => {
-                format!("the leader lacks the committed offsets {offset} to {}", end - 1)
-            }
-            Tail::Contested => format!(
-                "the leader may have lost committed records from offset {offset} on, which this \
-                 replica has"
-            ),
+        let Some(end) = committed_end(cx, id, &partition.topic, &partition.log, offset) else {
+            return true;
         };
 
         let name = partition.name();
-        // Two replicas with contested records would take the leadership from each other forever.
-        if leader_high_watermark > offset || tail == Tail::Contested {
+        let problem = format!("the leader lacks the committed offsets {offset} to {}", end - 1);
+        if leader_high_watermark > offset {
             cx.counters.replicas_set_aside.add(1);
             error!(
                 target: target::REPLICATION,
                 partition = name,
-                "{problem}, and continues with other records in their place. This replica's \
-                 directory is renamed to *-stray and the partition is replicated again; recover \
-                 the records from that directory, then delete it"
+                "{problem} and has committed other records in their place. This replica's directory \
+                 is renamed to *-stray and the partition is replicated again; recover the records \
+                 from that directory, then delete it"
             );
             self.rename_partition_to_stray(cx, id);
         } else if let Some(Role::Following { is_ahead, .. }) =

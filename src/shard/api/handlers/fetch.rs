@@ -43,8 +43,11 @@ pub(super) const READ_UNCOMMITTED: i8 = 0;
 pub(super) const READ_COMMITTED: i8 = 1;
 
 /// Whether the results of a fetch that ends were sent to its client.
-const DELIVERED: bool = true;
-const NOT_DELIVERED: bool = false;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Delivery {
+    Sent,
+    Discarded,
+}
 
 /// The most partitions for which unused subscriptions keep memory, in total.
 const SPARE_PARTITIONS_MAX: usize = 8192;
@@ -409,7 +412,7 @@ impl Handler<'_> {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get(key) else { return };
         if let Some(fetch) = &subscription.fetch {
             self.network.finish_request(fetch.to.client, fetch.to.frame_bytes);
-            self.end_fetch(key, NOT_DELIVERED);
+            self.end_fetch(key, Delivery::Discarded);
         } else if subscription.session_id.is_none() {
             self.free_kept_subscription(key);
         }
@@ -446,13 +449,13 @@ impl Handler<'_> {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
         subscription.session_id = None;
         if subscription.fetch.is_none() {
-            self.end_fetch(key, NOT_DELIVERED);
+            self.end_fetch(key, Delivery::Discarded);
         }
     }
 
     /// Ends a subscription's fetch, and frees the subscription unless it belongs to a session or
-    /// is kept for its connection. `is_delivered` is true if the client was sent the results.
-    fn end_fetch(&mut self, key: Key, is_delivered: bool) {
+    /// is kept for its connection.
+    fn end_fetch(&mut self, key: Key, delivery: Delivery) {
         let Some(Pending::Fetch(subscription)) = self.api.requests.get_mut(key) else { return };
         let caching = subscription.fetch.as_ref().filter(|fetch| fetch.caches_reads);
         let caching_client = caching.map(|fetch| fetch.to.client);
@@ -464,11 +467,11 @@ impl Handler<'_> {
                 subscription.unused_at = Some(self.cx.now.mono.plus_ms(UNUSED_SESSION_MS));
                 subscription.set_timer(&mut self.api.deadlines, key);
             }
-            return subscription.drop_results(is_delivered);
+            return subscription.drop_results(delivery);
         }
 
         if let Some(client) = caching_client
-            && is_delivered
+            && delivery == Delivery::Sent
             && self.keep_subscription(key, client)
         {
             return;

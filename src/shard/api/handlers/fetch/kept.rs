@@ -10,7 +10,7 @@ use millrace_io::slab::Key;
 use millrace_io::ticket::ITEMS_MAX;
 use millrace_net::fetch_request::FetchRequestView;
 
-use super::{NOT_DELIVERED, UNUSED_SESSION_MS, topic_key};
+use super::{Delivery, UNUSED_SESSION_MS, topic_key};
 use crate::shard::api::Handler;
 use crate::shard::api::requests::Pending;
 
@@ -54,7 +54,7 @@ impl Handler<'_> {
 
         // New partitions are added before the unlisted ones are removed.
         if subscription.parts.slot_count() + body.partition_count >= ITEMS_MAX as usize {
-            self.end_fetch(key, NOT_DELIVERED);
+            self.end_fetch(key, Delivery::Discarded);
             return None;
         }
 
@@ -73,6 +73,6 @@ impl Handler<'_> {
         {
             self.network.take_kept_fetch(requester.client);
         }
-        self.end_fetch(key, NOT_DELIVERED);
+        self.end_fetch(key, Delivery::Discarded);
     }
 }

@@ -15,8 +15,8 @@ use millrace_net::messages::fetch::{
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
-use super::find_topic;
 use super::subscription::{Fetch, FetchKind, Part};
+use super::{Delivery, find_topic};
 use crate::metrics::counters::Stage;
 use crate::shard::api::Handler;
 use crate::shard::api::requests::Pending;
@@ -61,7 +61,7 @@ impl Handler<'_> {
             // full fetch.
             let response = FetchResponse { throttle_time_ms, session_id, ..Default::default() };
             self.network.reply(self.cx, to, &response);
-            return self.end_fetch(key, super::NOT_DELIVERED);
+            return self.end_fetch(key, Delivery::Discarded);
         }
 
         let mut evicted = None;
@@ -96,7 +96,7 @@ impl Handler<'_> {
         }
 
         let is_full = fetch.kind == FetchKind::Full;
-        self.end_fetch(key, super::DELIVERED);
+        self.end_fetch(key, Delivery::Sent);
         if is_full {
             if let Some(evicted) = evicted {
                 self.release_session(evicted);

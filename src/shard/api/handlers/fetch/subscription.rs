@@ -13,6 +13,7 @@ use millrace_net::fetch_session::{Entry, FetchSet};
 use millrace_replication::BrokerId;
 use millrace_replication::isr::FollowerFetch;
 
+use super::Delivery;
 use super::cached_read::CachedRead;
 use crate::shard::context::{
     Context, FetchMessage, PartitionId, PartitionRead, ReadDone, WaiterRef, Watch,
@@ -308,7 +309,8 @@ impl Subscription {
 
     /// Drops the results of a fetch that has ended. If the client has received them, partitions
     /// without anything more to read become idle.
-    pub(super) fn drop_results(&mut self, are_delivered: bool) {
+    pub(super) fn drop_results(&mut self, delivery: Delivery) {
+        let are_delivered = delivery == Delivery::Sent;
         self.parts.retain_active(|part| {
             if are_delivered && part.result.is_some() {
                 // Once an error clears, the client must receive the offsets again.

@@ -13,6 +13,7 @@ use crate::shard::context::{Context, Location, PartitionId, Phase, StartupState,
 use crate::shard::network::Network;
 use crate::shard::replicas::leading::{Replica, lag_check};
 use crate::shard::replicas::new_dirs::is_unassigned;
+use crate::shard::replicas::partitions::{Absence, Availability};
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
 /// The most logs that a shard recovers concurrently. Each one holds several file descriptors.
@@ -131,7 +132,9 @@ impl Replicas {
     ) {
         let id = PartitionId { topic: topic.id, index: partition.index };
         if !partition.replicas.contains(&BrokerId(cx.setup.node_id)) {
-            if self.partitions.contains(id) || self.partitions.is_offline(id) {
+            let availability = self.partitions.availability(id);
+            if !matches!(availability, Availability::Absent(Absence::Deleting | Absence::Unopened))
+            {
                 self.delete_partition(cx, id);
             }
         } else if self.is_released(cx, id, partition) {
@@ -237,10 +240,8 @@ impl Replicas {
 
         // Every shard has the preference, so all of them must remove it.
         let preferred = self.moves.take_preference(&topic.name, id.index);
-        if cx.owner_of(id) != cx.id
-            || self.partitions.contains(id)
-            || self.partitions.is_being_deleted(id)
-        {
+        let Availability::Absent(absence) = self.partitions.availability(id) else { return };
+        if cx.owner_of(id) != cx.id || absence == Absence::Deleting {
             return;
         }
         if cx.phase >= Phase::Closing {
@@ -267,7 +268,7 @@ impl Replicas {
             self.record_log_at_startup(id, matches!(location, Location::New(_)));
         }
         // A log that takes the place of another may lack records that consumers have read.
-        let replaces_offline = location != Location::Offline && self.partitions.is_offline(id);
+        let replaces_offline = location != Location::Offline && absence == Absence::Offline;
         if replaces_offline
             || on_disk.is_some_and(|on_disk| {
                 on_disk.may_be_replaced(location, &directory, topic.id, cx.has_peers)

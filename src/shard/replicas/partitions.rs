@@ -11,7 +11,7 @@ mod requests;
 mod standing_reads;
 pub(super) mod tiering;
 
-pub(super) use availability::Availability;
+pub(super) use availability::{Absence, Availability};
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -179,16 +179,8 @@ impl Partitions {
         self.closing > 0 || !self.unclosed.is_empty()
     }
 
-    pub(super) fn is_offline(&self, id: PartitionId) -> bool {
-        self.offline.contains(&id)
-    }
-
     pub(super) fn offline(&self) -> impl Iterator<Item = PartitionId> {
         self.offline.iter().copied()
-    }
-
-    pub(super) fn is_being_deleted(&self, id: PartitionId) -> bool {
-        self.deleting.contains(&id)
     }
 
     /// Returns the partitions whose log has not recovered or whose log directory is missing.
@@ -313,19 +305,6 @@ impl Partitions {
     fn count_offline(&self, cx: &Context) {
         cx.counters.replicas_without_log.set(self.offline.len() as u64);
         cx.counters.partitions_offline.set((self.offline.len() + self.in_lost_dirs.len()) as u64);
-    }
-
-    /// Returns the error for a partition that this shard lacks. The requester's image may be newer
-    /// or older than this shard's. Source: Kafka's ReplicaManager.getPartitionOrError.
-    fn absence_error(&self, cx: &Context, id: PartitionId) -> ErrorCode {
-        if self.offline.contains(&id) {
-            ErrorCode::KafkaStorageError
-        } else if cx.has_peers {
-            // Another broker hosts the partition.
-            ErrorCode::NotLeaderOrFollower
-        } else {
-            ErrorCode::UnknownTopicOrPartition
-        }
     }
 
     /// Stops waiting for a log that has opened or failed. A failed log must not block the others.
@@ -636,7 +615,7 @@ impl Replicas {
         request: &OwnerRequest,
     ) -> Option<Key> {
         let Some(key) = self.partitions.by_id.get(&id).copied() else {
-            let error = self.partitions.absence_error(cx, id);
+            let error = self.partitions.absence(id).error(cx);
             cx.respond(ticket, refuse(request, error));
             return None;
         };

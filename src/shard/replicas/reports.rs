@@ -264,13 +264,12 @@ impl Reports {
         let replica = partition.replica.as_ref()?;
         let metadata = cx.partition_metadata(id)?;
 
-        let is_readable = partition.is_ready() && !partition.has_failed() && log.is_running();
-        let is_stable = is_readable && log.committed_offset() == log.log_end_offset();
+        let is_comparable = partition.is_comparable();
         let is_ahead = matches!(replica.role, Role::Following { is_ahead: true, .. });
-        let condition = if is_stable && metadata.leader == BrokerId::NONE {
+        let condition = if is_comparable && metadata.leader == BrokerId::NONE {
             let is_wiped = has_new_disks && log.log_end_offset().0 == 0;
             if is_wiped { Condition::Wiped } else { Condition::Candidate }
-        } else if is_stable && is_ahead {
+        } else if is_comparable && is_ahead {
             Condition::AheadOfLeader
         } else if self.is_unwritable(cx, partition)
             && metadata.isr.len() > 1

@@ -1,28 +1,78 @@
 //! Whether a partition serves requests, and if not, why.
 //!
-//! [`Availability`] is derived from facts that change independently. A request can also wait before it
-//! reaches a partition (`deferred.rs`), and an append after it was admitted (`integrity/losses.rs`).
+//! [`Availability`] is derived from facts that change independently. Admission, the reports to the
+//! controller and the published faults all read it. Three conditions are no part of it, because
+//! they reject no read:
+//!
+//! - A request waits for a log that startup has deferred, before its admission (`deferred.rs`).
+//! - An append waits until a loss is recorded (`integrity/losses.rs`), and fails on a full disk.
+//! - A damaged replica serves its intact segments until it loses its role (`integrity/rebuild.rs`).
 
-use super::Partition;
+use millrace_net::ErrorCode;
+
+use super::{Partition, Partitions};
+use crate::shard::context::{Context, PartitionId};
 
 /// Whether a partition serves requests. Of several causes, it names the first in this list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard::replicas) enum Availability {
+    /// The shard has no log for the partition.
+    Absent(Absence),
     /// The log or its directory has failed, so requests fail until the next startup.
     Failed,
     /// The log may have to continue at the end of the tier, so clients must try again.
     WaitingForTier,
     /// The log is being opened or truncated, and the partition takes no role meanwhile.
     Preparing,
-    /// The log lacks disk space, so it serves reads but may refuse appends.
-    Full,
     Serving,
+}
+
+/// Why a shard has no log for a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::shard::replicas) enum Absence {
+    /// The partition's log directory is missing.
+    Offline,
+    /// The log is being deleted. A new one would adopt its directory, and must wait.
+    Deleting,
+    /// The partition is not assigned to this shard, or the shard has not begun to open it.
+    Unopened,
 }
 
 impl Availability {
     #[inline]
     pub(in crate::shard::replicas) const fn serves_reads(self) -> bool {
-        matches!(self, Self::Full | Self::Serving)
+        matches!(self, Self::Serving)
+    }
+}
+
+impl Absence {
+    /// Returns the error for a request. The requester's image may be newer or older than this
+    /// shard's. Source: Kafka's ReplicaManager.getPartitionOrError.
+    pub(super) const fn error(self, cx: &Context) -> ErrorCode {
+        match self {
+            Self::Offline => ErrorCode::KafkaStorageError,
+            // Another broker hosts the partition.
+            Self::Deleting | Self::Unopened if cx.has_peers => ErrorCode::NotLeaderOrFollower,
+            Self::Deleting | Self::Unopened => ErrorCode::UnknownTopicOrPartition,
+        }
+    }
+}
+
+impl Partitions {
+    pub(in crate::shard::replicas) fn availability(&self, id: PartitionId) -> Availability {
+        self.get(id).map_or_else(|| Availability::Absent(self.absence(id)), Partition::availability)
+    }
+
+    /// Returns the cause for a partition that this shard lacks.
+    #[cold]
+    pub(super) fn absence(&self, id: PartitionId) -> Absence {
+        if self.offline.contains(&id) {
+            Absence::Offline
+        } else if self.deleting.contains(&id) {
+            Absence::Deleting
+        } else {
+            Absence::Unopened
+        }
     }
 }
 
@@ -57,11 +107,21 @@ impl Partition {
             Availability::WaitingForTier
         } else if !self.is_ready() {
             Availability::Preparing
-        } else if self.is_full() {
-            Availability::Full
         } else {
             Availability::Serving
         }
+    }
+
+    /// Whether the controller can compare the log with those of other replicas, to elect a leader.
+    pub(in crate::shard::replicas) fn is_comparable(&self) -> bool {
+        let is_readable = match self.availability() {
+            Availability::Serving => true,
+            // An election must not depend on the object store.
+            Availability::WaitingForTier => self.is_ready(),
+            Availability::Absent(_) | Availability::Failed | Availability::Preparing => false,
+        };
+        let log = &self.log;
+        is_readable && log.is_running() && log.committed_offset() == log.log_end_offset()
     }
 
     /// Whether the log is open, and neither recovery nor the tier can still move its end.

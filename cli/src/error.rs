@@ -139,7 +139,11 @@ impl From<millrace_client::Error> for CliError {
             ),
             ErrorKind::Tls => Self::unreachable(message)
                 .hint("check that security.protocol matches the listener, and see the broker's log"),
-            ErrorKind::Closed(_) | ErrorKind::Protocol => Self::unreachable(message).hint(
+            ErrorKind::Closed(_) => Self::unreachable(message).hint(
+                "the broker may have stopped, so see its log; if every attempt ends like this, the \
+                 listener may have TLS or SASL, which needs --command-config",
+            ),
+            ErrorKind::Protocol => Self::unreachable(message).hint(
                 "check that this is a Kafka listener, and see the broker's log; a listener with TLS \
                  or SASL needs --command-config",
             ),

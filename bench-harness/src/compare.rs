@@ -1,7 +1,9 @@
-//! Compares the CPU cost of several servers on one workload of prebuilt requests, in the order of
-//! [`crate::rounds`].
+//! Compares the CPU cost of several servers on one workload of prebuilt requests.
+//!
+//! This is the preset of the comparison that the [`crate::suites`] use.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, Result};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -15,7 +17,8 @@ use millrace_load::stats::{Estimate, median_by, paired_ratio};
 use serde::{Deserialize, Serialize};
 
 use crate::canary;
-use crate::rounds::Rounds;
+use crate::comparison::{self, Preset};
+use crate::rounds::{Rounds, Slot};
 use crate::server::{Placement, Server, Spec};
 
 /// The work that every arm performs.
@@ -170,16 +173,8 @@ pub fn compare(
     }
 
     let bar = progress(rounds.total() * arms.len(), title);
-    for slot in rounds.slots(arms.len()) {
-        let arm = &mut arms[slot.arm];
-        bar.set_message(arm.server.spec().name());
-        let sample = run_once(arm, workload, slot.round)
-            .with_context(|| format!("{title}: {}", arm.server.spec().name()))?;
-        if slot.is_measured {
-            arm.samples.push(sample);
-        }
-        bar.inc(1);
-    }
+    let mut preset = Servers { arms: &mut arms, workload, title, bar: &bar };
+    comparison::compare(&mut preset, rounds, &AtomicBool::new(false))?;
 
     // Counting system calls slows a server down, so it has a run of its own.
     for arm in &mut arms {
@@ -191,6 +186,36 @@ pub fn compare(
 
     bar.finish_and_clear();
     arms.iter().map(|arm| arm_result(arm, &arms)).collect()
+}
+
+struct Servers<'a> {
+    arms: &'a mut [Arm],
+    workload: &'a Workload,
+    title: &'a str,
+    bar: &'a ProgressBar,
+}
+
+impl Preset for Servers<'_> {
+    type Run = Sample;
+
+    fn arms(&self) -> usize {
+        self.arms.len()
+    }
+
+    fn run(&mut self, slot: Slot) -> Result<Sample> {
+        let arm = &mut self.arms[slot.arm];
+        let name = arm.server.spec().name();
+        self.bar.set_message(name.clone());
+
+        let sample = run_once(arm, self.workload, slot.round);
+        self.bar.inc(1);
+        sample.with_context(|| format!("{}: {name}", self.title))
+    }
+
+    fn record(&mut self, arm: usize, sample: Sample) -> Result<()> {
+        self.arms[arm].samples.push(sample);
+        Ok(())
+    }
 }
 
 fn progress(steps: usize, title: &str) -> ProgressBar {

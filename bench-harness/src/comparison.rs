@@ -1,278 +1,123 @@
-//! Measures workloads on a cluster: it starts the cluster, warms it up, and repeats each run until
-//! enough of them are valid.
+//! The procedure of every comparison: it runs the arms in the order of [`crate::rounds`] until
+//! each has enough results, and discards warm-up rounds and interrupted runs.
 //!
-//! The commands `table` and `headline` are presets. They choose the workloads, decide how many runs
-//! are enough, and present the results. Clusters run one after the other, because even an idle JVM
-//! would disturb the others.
+//! A command supplies a [`Preset`], which says what its arms are and how one of them is measured.
+//!
+//! | Command | An arm is | Preset |
+//! | --- | --- | --- |
+//! | `compare --target` | A running broker | [`targets`] |
+//! | `compare --suite` | A broker or a baseline that gets prebuilt requests | [`crate::compare`] |
+//! | `table`, `headline` | A cluster that the command starts | [`cluster`] |
+//! | `fleet` | A topic setting on such a cluster | [`crate::fleet`] |
 
 pub(crate) mod attempt;
+pub(crate) mod cluster;
+pub(crate) mod targets;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use attempt::{Attempt, compiler_share};
-use millrace_load::plan::{Client, Pace, Plan};
+use anyhow::Result;
 
-use crate::hosts::{Cluster, Deployment};
-use crate::run::jvm::{COMPILER_SHARE_MAX, Trial, repeat_until_warm};
-use crate::run::result::{State, Verdict};
-use crate::run::verdict::{state, verdict};
-use crate::run::{Target, run};
-use crate::targets::node::Product;
-use crate::units::bytes;
+use crate::rounds::{Rounds, Slot};
 
-/// The name of the check that the page cache was full before the measured time.
-pub(crate) const CACHE_CHECK: &str = "page cache";
-/// A run's warm-up is this many times as long as filling the page cache is expected to take.
-const FILL_MARGIN: f64 = 1.25;
-/// The longest time for filling the page cache before one run, in seconds.
-const FILL_S_MAX: f64 = 1800.0;
-/// A closed loop's rate predicts only this many times the length of its run. A slow start would
-/// otherwise lead to a fill that writes far too much.
-const FORECAST_FACTOR: f64 = 3.0;
-/// The rate of a run with this many seconds predicts any length.
-const SETTLED_S: f64 = 90.0;
-/// How often a warm-up run that ends with an error is tried.
-const WARMUP_TRIES: usize = 2;
-/// The share of the warm-up limit that [`Runner::precompile`] may use.
-const PRECOMPILE_SHARE: f64 = 0.4;
-/// The records by which consumers may lag in a closed loop.
-const UNREAD_MAX: u64 = 2_000;
+/// The arms of one workload, with their results so far.
+pub(crate) trait Preset {
+    /// The result of one run.
+    type Run;
 
-/// How a command uses the comparison.
-#[derive(Clone, Copy)]
-pub(crate) struct Preset<'a> {
-    /// Whether a run counts only if the page cache was full before its measured time.
-    pub(crate) is_sustained: bool,
-    /// Whether a check that could not be performed makes a run invalid. That of integrity always does.
-    pub(crate) needs_all_checks: bool,
-    /// Describes a run in a line of progress.
-    pub(crate) summary: fn(&Attempt, &Plan) -> String,
-    pub(crate) stop: &'a AtomicBool,
-    pub(crate) log: &'a dyn Fn(&str),
+    /// Returns the number of arms.
+    fn arms(&self) -> usize;
+
+    /// Whether an arm supports the workload and lacks results.
+    fn needs_run(&self, _arm: usize) -> bool {
+        true
+    }
+
+    /// Measures one run. An error ends the comparison.
+    fn run(&mut self, slot: Slot) -> Result<Self::Run>;
+
+    /// Adds a run to the results of its arm.
+    fn record(&mut self, arm: usize, run: Self::Run) -> Result<()>;
 }
 
-/// A cluster that is ready for load.
-pub(crate) struct Runner<'a> {
-    preset: Preset<'a>,
-    pub(crate) cluster: Cluster,
-    target: Target,
-    pub(crate) is_jvm: bool,
-    /// The rate at which every node wrote during the latest run.
-    written_per_s: Option<f64>,
-    /// The length of that run in seconds.
-    latest_load_s: f64,
+/// Runs the arms for at most `rounds`. Setting `stop` ends the comparison with the results so far.
+pub(crate) fn compare(preset: &mut impl Preset, rounds: Rounds, stop: &AtomicBool) -> Result<()> {
+    let arms = preset.arms();
+    for slot in rounds.slots(arms) {
+        if !(0..arms).any(|arm| preset.needs_run(arm)) {
+            break;
+        }
+        if !preset.needs_run(slot.arm) {
+            continue;
+        }
+
+        let outcome = preset.run(slot);
+        // Neither the figures nor the error of an interrupted run describe its arm.
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        let run = outcome?;
+        if slot.is_measured {
+            preset.record(slot.arm, run)?;
+        }
+    }
+    Ok(())
 }
 
-impl<'a> Runner<'a> {
-    pub(crate) fn start(
-        preset: Preset<'a>,
-        deployment: &Deployment,
-        product: Product,
-        nodes: u8,
-    ) -> Result<Self> {
-        let mut cluster = Cluster::connect(deployment, product, nodes.into())?;
-        ensure!(
-            !preset.is_sustained || cluster.hardware.iter().all(|host| !host.stores_in_memory),
-            "--sustained needs a --dir on a disk, but {} is in memory",
-            deployment.dir.display()
-        );
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-        let mut target = cluster.start(preset.stop)?;
-        if product.protocol().is_some() || !deployment.generators.is_empty() {
-            target.generators = Some(deployment.generators());
-        }
-        // A JVM is recognized by the CPU time of its compiler threads.
-        let is_jvm = compiler_share(&cluster.usage()?) > 0.0;
-        Ok(Self { preset, cluster, target, is_jvm, written_per_s: None, latest_load_s: 0.0 })
+    /// The result of a run is its round.
+    struct Counting<'a> {
+        missing: Vec<usize>,
+        recorded: Vec<(usize, usize)>,
+        interrupted_round: Option<usize>,
+        stop: &'a AtomicBool,
     }
 
-    /// Runs the workload once, or on a JVM until it is warm. Returns the check of a JVM's warm-up.
-    pub(crate) fn warm_up(&mut self, plan: &Plan) -> Result<Option<Verdict>> {
-        self.written_per_s = None;
-        if !self.is_jvm || plan.jvm_warmup_s <= 0.0 {
-            let attempt = self.attempt(plan, None)?;
-            self.log("warm-up", &attempt, plan)?;
-            return Ok(None);
+    impl Preset for Counting<'_> {
+        type Run = usize;
+
+        fn arms(&self) -> usize {
+            self.missing.len()
         }
 
-        // On a small machine, the compilers would otherwise compete with dozens of busy threads.
-        self.cluster.set_compiler_nice(-10)?;
-        let started = Instant::now();
-        self.precompile(plan)?;
-
-        let remaining_s = plan.jvm_warmup_s - started.elapsed().as_secs_f64();
-        let verdict = repeat_until_warm(remaining_s, self.preset.stop, || self.trial(plan))?;
-        self.cluster.set_compiler_nice(0)?;
-        (self.preset.log)(&format!("  {}", verdict.explanation));
-        Ok(Some(verdict))
-    }
-
-    fn trial(&mut self, plan: &Plan) -> Result<Trial> {
-        for _ in 0..WARMUP_TRIES {
-            let attempt = self.attempt(plan, None)?;
-            self.log("warm-up", &attempt, plan)?;
-            // A run that ended with an error has no throughput, and is repeated.
-            if attempt.mb_per_s > 0.0 {
-                let compiler_share = compiler_share(&attempt.nodes);
-                // An attempt's cost excludes compilation, whereas a trial's includes it.
-                let cost = attempt.cpu_s_per_gb() / (1.0 - compiler_share);
-                return Ok(Trial { cost, compiler_share });
-            }
+        fn needs_run(&self, arm: usize) -> bool {
+            self.missing[arm] > 0
         }
-        bail!("the warm-up runs failed")
-    }
 
-    /// Sends the records of `plan` in many small requests until the compilers are nearly idle. A JVM
-    /// compiles a method after thousands of calls, which large batches need minutes to reach.
-    fn precompile(&mut self, plan: &Plan) -> Result<()> {
-        let frequent = Plan {
-            client: Client::BuiltIn,
-            pace: Pace::Closed,
-            batch_bytes: 4096,
-            warmup_s: 0.0,
-            duration_s: 10.0,
-            ..plan.clone()
-        };
-
-        let started = Instant::now();
-        // This reading starts the interval that the next one covers.
-        self.cluster.usage()?;
-        while started.elapsed().as_secs_f64() < plan.jvm_warmup_s * PRECOMPILE_SHARE {
-            let result = run(&self.target, &frequent, self.preset.stop, |_| {});
-            ensure!(!self.preset.stop.load(Ordering::Relaxed), "interrupted");
-            // This step only saves time. The workload's own runs report an error that persists.
-            let Ok(result) = result else { break };
-            ensure!(result.integrity.is_intact(), "the warm-up failed the integrity check");
-
-            let share = compiler_share(&self.cluster.usage()?);
-            (self.preset.log)(&format!(
-                "  small requests: {:.0} % of the CPU time in JIT",
-                share * 100.0
-            ));
-            if share <= COMPILER_SHARE_MAX {
-                break;
-            }
+        fn run(&mut self, slot: Slot) -> Result<usize> {
+            self.stop.store(self.interrupted_round == Some(slot.round), Ordering::Relaxed);
+            Ok(slot.round)
         }
-        Ok(())
-    }
 
-    /// Adds runs of `plan` to `attempts` for as long as `needs_more` says so. Each node is limited
-    /// to `quota` cores. A failed integrity check is an error.
-    pub(crate) fn repeat(
-        &mut self,
-        plan: &Plan,
-        quota: Option<f64>,
-        attempts: &mut Vec<Attempt>,
-        needs_more: impl Fn(&[Attempt]) -> bool,
-    ) -> Result<()> {
-        self.cluster.set_quota(quota)?;
-        let cache_bytes = self.cluster.node_size.memory;
-
-        while needs_more(attempts) {
-            let mut plan = plan.clone();
-            // Deleting a run's topic frees the page cache, so every run has to fill it again.
-            if self.preset.is_sustained {
-                let too_short = attempts.iter().filter(|run| run.has_failed(CACHE_CHECK));
-                let least_s =
-                    too_short.map(|run| FILL_MARGIN * run.warmup_s).fold(plan.warmup_s, f64::max);
-                plan.warmup_s = self.fill_s(&plan)?.max(least_s).ceil();
-                (self.preset.log)(&format!("  filling the page cache for {} s", plan.warmup_s));
-            }
-
-            let mut attempt = self.attempt(&plan, quota)?;
-            if self.preset.is_sustained && !attempt.nodes.is_empty() {
-                attempt.verdicts.push(cache_check(attempt.warmup_bytes, cache_bytes));
-            }
-            let label = format!("run {}", attempts.len() + 1);
-            self.log(&label, attempts.push_mut(attempt), &plan)?;
-        }
-        Ok(())
-    }
-
-    /// Returns the seconds in which `plan` makes each node write as much as it has memory. It makes
-    /// longer and longer runs until their rate can predict that.
-    fn fill_s(&mut self, plan: &Plan) -> Result<f64> {
-        let cache_bytes = self.cluster.node_size.memory as f64;
-        loop {
-            let rate = self.written_per_s.context("the nodes wrote nothing during the warm-up")?;
-            let seconds = (FILL_MARGIN * cache_bytes / rate).ceil();
-            if plan.pace != Pace::Closed || is_predictable(seconds, self.latest_load_s) {
-                ensure!(
-                    seconds <= FILL_S_MAX,
-                    "filling {} of page cache at {}/s would take {seconds} s for each run; set a \
-                     lower --memory or a higher --rate",
-                    bytes(cache_bytes),
-                    bytes(rate)
-                );
-                return Ok(seconds);
-            }
-
-            let longer = Plan {
-                duration_s: (FORECAST_FACTOR * self.latest_load_s).min(SETTLED_S).ceil(),
-                ..plan.clone()
-            };
-            let attempt = self.attempt(&longer, None)?;
-            self.log("longer warm-up", &attempt, plan)?;
+        fn record(&mut self, arm: usize, round: usize) -> Result<()> {
+            self.missing[arm] -= 1;
+            self.recorded.push((round, arm));
+            Ok(())
         }
     }
 
-    fn attempt(&mut self, plan: &Plan, quota: Option<f64>) -> Result<Attempt> {
-        let mut attempt =
-            Attempt::measure(&mut self.cluster, &self.target, plan, quota, self.preset.stop)?;
-        self.written_per_s = attempt.written_per_s().or(self.written_per_s);
-        self.latest_load_s = plan.load_s();
-        if !self.preset.needs_all_checks {
-            attempt.verdicts.retain(|verdict| {
-                verdict.state != State::Unchecked || verdict.check == "integrity"
-            });
-        }
-        Ok(attempt)
+    fn recorded(
+        missing: Vec<usize>,
+        rounds: Rounds,
+        interrupted_round: Option<usize>,
+    ) -> Vec<(usize, usize)> {
+        let stop = &AtomicBool::new(false);
+        let mut preset = Counting { missing, recorded: Vec::new(), interrupted_round, stop };
+        compare(&mut preset, rounds, stop).unwrap();
+        preset.recorded
     }
 
-    /// Logs a run, and fails if it has damaged records.
-    fn log(&self, label: &str, attempt: &Attempt, plan: &Plan) -> Result<()> {
-        let limit =
-            attempt.limit.as_ref().map(|limit| format!("; limit: {}", limit.resource.name()));
-        let summary = (self.preset.summary)(attempt, plan);
-        (self.preset.log)(&format!("  {label}: {summary}{}", limit.unwrap_or_default()));
-        ensure!(!attempt.is_damaged(), "a run failed the integrity check");
-        Ok(())
+    #[test]
+    fn each_arm_runs_until_it_has_enough_results() {
+        let runs = recorded(vec![3, 0, 2], Rounds::UNLIMITED, None);
+        assert_eq!(runs, [(0, 0), (0, 2), (1, 2), (1, 0), (2, 0)]);
     }
-}
 
-/// Returns whether the rate of a closed loop that ran for `load_s` predicts the next `fill_s`.
-fn is_predictable(fill_s: f64, load_s: f64) -> bool {
-    fill_s <= FORECAST_FACTOR * load_s || load_s >= SETTLED_S
-}
-
-/// Checks that each node had written more than its memory can hold when the measurement began.
-fn cache_check(written: u64, cache_bytes: u64) -> Verdict {
-    let explanation = format!(
-        "each node had written {} into {} of memory",
-        bytes(written as f64),
-        bytes(cache_bytes as f64)
-    );
-    verdict(CACHE_CHECK, state(written >= cache_bytes), explanation)
-}
-
-/// Adapts a plan to a cluster in which every node holds a replica.
-pub(crate) fn cluster_plan(mut plan: Plan, product: Product, nodes: u8) -> Plan {
-    // With real-time priority, a broker on the same machine cannot delay the generator.
-    plan.is_realtime = true;
-    // Unthrottled producers would otherwise outrun the consumers of RabbitMQ and Pulsar.
-    plan.unread_max = (plan.pace == Pace::Closed && plan.consumers > 0).then_some(UNREAD_MAX);
-
-    // Pulsar and RabbitMQ take the number of replicas from their own configuration.
-    plan.replicas = -1;
-    let speaks_kafka = product.protocol().is_none();
-    if speaks_kafka {
-        plan.replicas = nodes.into();
-        let key = "min.insync.replicas";
-        if plan.topic_configs.iter().all(|(name, _)| name != key) {
-            plan.topic_configs.push((key.to_owned(), nodes.min(2).to_string()));
-        }
+    #[test]
+    fn warm_up_rounds_and_interrupted_runs_are_discarded() {
+        assert_eq!(recorded(vec![9, 9], Rounds::after_warmup(5), Some(2)), [(1, 1), (1, 0)]);
     }
-    plan
 }

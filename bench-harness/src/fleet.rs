@@ -22,8 +22,10 @@ pub use results::Fleet;
 use results::{Figure, Run};
 
 use crate::comparison::attempt::{Attempt, compiler_share};
+use crate::comparison::{Preset, compare};
 use crate::hosts::links::Loopback;
 use crate::hosts::{Cluster, Deployment};
+use crate::rounds::{Rounds, Slot};
 use crate::run::jvm::{Trial, repeat_until_warm};
 use crate::run::result::Verdict;
 use crate::run::{Target, run};
@@ -65,6 +67,44 @@ impl RunningCluster {
     }
 }
 
+/// The topic settings that one case compares on one cluster.
+struct TopicSettings<'a> {
+    session: &'a Session<'a>,
+    running: &'a mut RunningCluster,
+    case: Case,
+    arms: &'a [Arm],
+    /// The check of a JVM's warm-up.
+    warmup: Option<&'a Verdict>,
+    fleet: &'a mut Fleet,
+    save: &'a dyn Fn(&Fleet) -> Result<()>,
+}
+
+impl Preset for TopicSettings<'_> {
+    type Run = Run;
+
+    fn arms(&self) -> usize {
+        self.arms.len()
+    }
+
+    fn run(&mut self, slot: Slot) -> Result<Run> {
+        let case = self.case;
+        let measured =
+            self.session.measure_run(self.running, self.fleet, case, self.arms[slot.arm]);
+        let mut run = measured.unwrap_or_else(|error| Run::of(Attempt::failed(None, &error), case));
+        if !case.is_limited() {
+            run.verdicts.extend(self.warmup.cloned());
+        }
+        Ok(run)
+    }
+
+    fn record(&mut self, arm: usize, run: Run) -> Result<()> {
+        let arm = self.arms[arm];
+        (self.session.log)(&format!("{}; {}: {}", self.case.name(), arm.name(), run.summary()));
+        self.fleet.runs.entry(self.case).or_default().entry(arm).or_default().push(run);
+        (self.save)(self.fleet)
+    }
+}
+
 impl Session<'_> {
     /// Installs a broker if necessary, and returns its version.
     pub fn install(&self, product: Product) -> Result<String> {
@@ -98,24 +138,20 @@ impl Session<'_> {
         fleet.brokers.insert(product, description);
 
         for case in cases {
-            let mut arms = Arm::of(product);
+            let arms = Arm::of(product);
             fleet.runs.entry(case).or_default().retain(|arm, _| !arms.contains(arm));
-            for _ in 0..self.runs {
-                for arm in arms {
-                    let measured = self.measure_run(&mut running, fleet, case, arm);
-                    ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
-                    let mut run = measured
-                        .unwrap_or_else(|error| Run::of(Attempt::failed(None, &error), case));
-                    if !case.is_limited() {
-                        run.verdicts.extend(warmup.clone());
-                    }
 
-                    (self.log)(&format!("{}; {}: {}", case.name(), arm.name(), run.summary()));
-                    fleet.runs.entry(case).or_default().entry(arm).or_default().push(run);
-                    save(fleet)?;
-                }
-                arms.reverse();
-            }
+            let mut preset = TopicSettings {
+                session: self,
+                running: &mut running,
+                case,
+                arms: &arms,
+                warmup: warmup.as_ref(),
+                fleet,
+                save: &save,
+            };
+            compare(&mut preset, Rounds { warmup: 0, measured: self.runs.into() }, self.stop)?;
+            ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use results::Row;
 pub use results::{Headline, Method};
 
 use crate::comparison::attempt::Attempt;
-use crate::comparison::{Preset, Runner, cluster_plan};
+use crate::comparison::cluster::{Rules, Runner, cluster_plan};
 use crate::hosts::Deployment;
 use crate::targets::node::Product;
 
@@ -111,14 +111,14 @@ impl Session<'_> {
     fn measure_row(&self, method: &Method, budget_s: f64, row: &mut Row) -> Result<()> {
         let started = Instant::now();
         let log = |text: &str| (self.log)(&format!("  {:>3} s{text}", started.elapsed().as_secs()));
-        let preset = Preset {
+        let rules = Rules {
             is_sustained: false,
             needs_all_checks: true,
             summary: |attempt, _| attempt.summary(),
             stop: self.stop,
             log: &log,
         };
-        let mut runner = Runner::start(preset, &self.deployment, row.product, row.nodes)?;
+        let mut runner = Runner::start(rules, &self.deployment, row.product, row.nodes)?;
         row.machines = runner.cluster.machines();
 
         let (open, closed) = plans(method, row);

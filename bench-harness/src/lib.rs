@@ -10,12 +10,11 @@
 //! - [`millrace_load`] has the launcher, the workloads and the generator of prebuilt requests.
 //! - [`server`] starts the baselines, Millrace and Kafka, and [`targets`] starts other brokers.
 //! - [`report`] writes tables and JSON, [`plot`] writes SVG files and [`html`] writes pages.
-//! - [`rounds`] orders the runs of every comparison. [`compare`] measures prebuilt requests in that
-//!   order, for the [`suites`]. [`versus`] measures workloads on any targets, and [`raw`] the
-//!   baselines' cost for such a workload.
-//! - `comparison` measures clusters, which [`hosts`] starts in a [`cgroup`] on any machine. Its
-//!   presets are [`table`] and, with a CPU quota, [`headline`]. [`fleet`] compares what log shippers
-//!   cost on such clusters.
+//! - `comparison` is the procedure of every comparison, in the order of [`rounds`]. Its presets
+//!   measure running targets for [`versus`], prebuilt requests in [`compare`] for the [`suites`], and
+//!   clusters for [`table`], [`headline`] and [`fleet`].
+//! - [`hosts`] starts those clusters in a [`cgroup`] on any machine, and [`raw`] measures the
+//!   baselines' cost for a workload.
 //! - [`results`] reads and draws the JSON report of any command.
 //!
 //! This crate may read clocks, open files and sockets and start processes. It has no `unsafe` code.

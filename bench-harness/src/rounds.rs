@@ -24,6 +24,9 @@ pub(crate) struct Slot {
 }
 
 impl Rounds {
+    /// The rounds of a comparison that decides by its results when to end.
+    pub(crate) const UNLIMITED: Self = Self { warmup: 0, measured: usize::MAX };
+
     /// Returns `measured` rounds that follow one warm-up round.
     pub(crate) const fn after_warmup(measured: usize) -> Self {
         Self { warmup: 1, measured }

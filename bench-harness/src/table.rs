@@ -15,7 +15,7 @@ use results::Row;
 pub use results::{Conditions, Table};
 
 use crate::comparison::attempt::Attempt;
-use crate::comparison::{CACHE_CHECK, Preset, Runner, cluster_plan};
+use crate::comparison::cluster::{CACHE_CHECK, Rules, Runner, cluster_plan};
 use crate::hosts::Deployment;
 use crate::run::parts::split;
 use crate::run::result::State;
@@ -148,7 +148,7 @@ impl<'a> Session<'a> {
 
         // A closed loop has no rate to check, and the spread between the runs shows the noise of
         // short ones.
-        let preset = Preset {
+        let rules = Rules {
             is_sustained: conditions.is_sustained,
             needs_all_checks: false,
             summary: results::summary,
@@ -158,7 +158,7 @@ impl<'a> Session<'a> {
         let runner = match runner {
             Some(runner) => runner,
             None => runner.insert(Runner::start(
-                preset,
+                rules,
                 &self.deployment_of(system),
                 system.product,
                 row.nodes,

@@ -1,23 +1,18 @@
-//! Compares running targets of any kind on the same workloads, in rounds of alternating order.
+//! The results of `compare --target`: medians, ratios and their significance.
 //!
 //! The order is that of [`crate::rounds`]. A target's two runs in a pair of rounds do identical
 //! work, so their difference measures noise. A difference between targets that does not exceed the
 //! noise is not significant, whatever its confidence interval.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use anyhow::{Context as _, Result, ensure};
-use millrace_load::plan::Plan;
 use millrace_load::stats::{Estimate, estimate, median};
 use millrace_load::workloads::Load;
 use serde::{Deserialize, Serialize};
 
+pub use crate::comparison::targets::{Running, run_rounds};
 use crate::figures::Figures;
 use crate::plot::marked;
-use crate::rounds::Rounds;
 use crate::run::bottleneck::Resource;
 use crate::run::result::{RunResult, State, Verdict};
-use crate::run::{Progress, Target, jvm, run};
 use crate::units::{bytes, short, time};
 
 /// The results of one workload on all targets.
@@ -45,21 +40,6 @@ pub struct Side {
     /// A feature of the workload that the target does not support, in which case it has no runs.
     #[serde(default)]
     pub lacks: Option<String>,
-}
-
-/// A run in progress.
-#[derive(Clone, Copy, Debug)]
-pub struct Running<'a> {
-    /// The name of the workload.
-    pub load: &'a str,
-    /// The name of the target in reports.
-    pub target: &'a str,
-    /// The current round, counted from 1.
-    pub round: usize,
-    /// The number of rounds.
-    pub rounds: usize,
-    /// The progress of the run.
-    pub progress: Progress<'a>,
 }
 
 /// A metric by which targets are compared.
@@ -196,67 +176,6 @@ const NOISE_MAX: f64 = 0.05;
 const ROUNDS_MIN: usize = 6;
 /// A ratio up to this factor is too small to report.
 const RATIO_MIN: f64 = 1.01;
-
-/// Runs `load` on all targets in rounds. Setting `stop` ends the comparison early with the results
-/// so far.
-pub fn run_rounds(
-    targets: &[Target],
-    load: &Load,
-    rounds: Rounds,
-    stop: &AtomicBool,
-    mut report: impl FnMut(Running<'_>),
-) -> Result<Comparison> {
-    ensure!(rounds.measured > 0 && !targets.is_empty(), "nothing to compare");
-
-    let side = |target: &Target| Side {
-        name: target.name.clone(),
-        runs: Vec::new(),
-        acks: target.protocol().map(|protocol| protocol.acknowledgement().to_owned()),
-        lacks: target.lacks(&load.plan).map(str::to_owned),
-    };
-    let mut sides: Vec<Side> = targets.iter().map(side).collect();
-
-    let mut report_progress = |target: &Target, round: usize, progress: Progress<'_>| {
-        report(Running {
-            load: &load.name,
-            target: &target.name,
-            round,
-            rounds: rounds.total(),
-            progress,
-        });
-    };
-
-    let mut warmups = Vec::new();
-    for target in targets {
-        warmups.push(jvm::warm_up(target, &load.plan, stop, |progress| {
-            report_progress(target, 1, progress);
-        })?);
-    }
-
-    for slot in rounds.slots(targets.len()) {
-        let target = &targets[slot.arm];
-        let side = &mut sides[slot.arm];
-        if side.lacks.is_some() {
-            continue;
-        }
-
-        // A JVM could not finish compiling under a quota, so the warm-up rounds have none.
-        let cpu_quota = if slot.is_measured { load.plan.cpu_quota } else { None };
-        let plan = Plan { cpu_quota, ..load.plan.clone() };
-        let outcome =
-            run(target, &plan, stop, |progress| report_progress(target, slot.round + 1, progress));
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
-
-        let mut result = outcome.with_context(|| format!("{} on {}", load.name, target.name))?;
-        result.add_warmup(warmups[slot.arm].clone());
-        if slot.is_measured {
-            side.runs.push(result);
-        }
-    }
-    Ok(Comparison { load: load.clone(), sides, raw_cpu_s_per_gb: None })
-}
 
 impl Side {
     /// Returns the median of a figure over the runs.

@@ -8,7 +8,7 @@ use millrace_load::workloads::FLEET;
 use serde::{Deserialize, Serialize};
 
 use super::NODES;
-use crate::comparison::cluster_plan;
+use crate::comparison::cluster::cluster_plan;
 use crate::targets::node::Product;
 
 /// A load. Cases run in this order.

@@ -3,7 +3,7 @@
 #
 # usage: deploy/build.sh
 # It needs Rust, git, Python 3 and a C compiler with the static C library. Without dpkg-deb, there is no Debian package.
-# common.sh lists the variables.
+# Without protoc, the benchmark has no clients for Pulsar and RabbitMQ. common.sh lists the variables.
 set -euo pipefail
 cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/.."
 . deploy/common.sh

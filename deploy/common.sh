@@ -3,11 +3,13 @@
 #
 # MILLRACE_PROFILE selects the cargo profile (dist). MILLRACE_COMMIT names the commit of sources without git.
 # CA_BUNDLE names a PEM file with the CA certificates for the image. The default is the distribution's.
+# MILLRACE_BENCH_FEATURES has the benchmark's cargo features. With protoc, the default adds Pulsar and RabbitMQ.
 export LC_ALL=C
 umask 022
 
 native=$(uname -m)
 profile=${MILLRACE_PROFILE:-dist}
+bench_features=${MILLRACE_BENCH_FEATURES-$(if command -v protoc >/dev/null; then echo foreign; fi)}
 version=$(cargo pkgid --locked --package millrace | sed 's/.*[#@]//')
 target_directory=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 # Compiling writes the unstripped programs to $programs/MACHINE. Packaging reads them and writes to $out.
@@ -62,20 +64,38 @@ select_machine() {
         die "a Rust target is missing: run 'rustup target add $CARGO_BUILD_TARGET'"
 }
 
-# compile PROGRAM...: builds into $cargo_output. Every call selects the same packages, so that cargo chooses the same
+# cargo_build OPTION...: builds into $cargo_output. Every call selects the same packages, so that cargo chooses the same
 # features and compiles each dependency once. Git is hidden, or each change of its index would link the programs again.
-compile() {
+cargo_build() {
     GIT_DIR=/dev/null MILLRACE_COMMIT=$commit cargo build --locked --profile "$profile" \
         --config "profile.$profile.package.millrace-deploy.opt-level=0" \
-        --package=millrace{,-bench,-deploy} "${@/#/--bin=}"
+        --package=millrace{,-bench,-deploy} "$@"
 }
 
-# keep PROGRAM...: copies compiled programs to where packaging reads them, and records their commit.
+# compile PROGRAM...: a benchmark with features is built alone. Cargo would otherwise apply them to the libraries that
+# it shares with the broker, which would get a second cryptography provider.
+compile() {
+    local program together=()
+    for program in "$@"; do
+        if [ "$program" = millrace-bench ] && [ -n "$bench_features" ]; then
+            cargo_build --bin=millrace-bench --features="$bench_features" || return
+        else
+            together+=("--bin=$program")
+        fi
+    done
+    [ "${#together[@]}" = 0 ] || cargo_build "${together[@]}"
+}
+
+# keep PROGRAM...: copies compiled programs to where packaging reads them, and records how they were built.
 keep() {
     local program
     for program in "$@"; do
         install -D -t "$programs/$machine" "$cargo_output/$program"
         echo "$commit" >"$programs/$machine/$program.commit"
+        [ "$program" = millrace-bench ] || continue
+
+        echo "$bench_features" >"$programs/$machine/$program.features"
+        [ -n "$bench_features" ] || echo "note: $program lacks Pulsar and RabbitMQ, whose clients need protoc" >&2
     done
 }
 
@@ -83,7 +103,11 @@ keep() {
 install_stripped() { install -D --strip --strip-program="$(c_tool "$1" strip)" -t "$3" "$programs/$1/$2"; }
 
 # components licenses|sbom MACHINE [COMMIT]
-components() { python3 deploy/components.py "$1" "$2-unknown-linux-gnu" "$(c_tool "$2" gcc)" "${@:3}"; }
+components() {
+    local features
+    features=$(cat "$programs/$2/millrace-bench.features" 2>/dev/null || true)
+    python3 deploy/components.py "$1" "$2-unknown-linux-gnu" "$(c_tool "$2" gcc)" "${@:3}" --features="$features"
+}
 
 # The distribution's own list is preferred, because this machine's bundle may include private CAs.
 certificates() {

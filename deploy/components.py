@@ -20,6 +20,7 @@ LICENSE_FILE = re.compile(r"(un)?licen[cs]e|copying|copyright|notice", re.IGNORE
 UNLINKED_DIRECTORIES = {"contrib", "debian", "examples", "programs", "tests"}
 # Each crate that bundles a C library, with the library's name and the license under which it is used.
 BUNDLED = {
+    "aws-lc-sys": ("aws-lc", "Apache-2.0 AND ISC AND MIT AND BSD-3-Clause"),
     "glommio": ("liburing", "MIT"),
     "libmimalloc-sys": ("libmimalloc", "MIT"),
     "lz4-sys": ("liblz4", "BSD-2-Clause"),
@@ -52,8 +53,8 @@ def license_files(root: Path) -> Iterator[Path]:
             yield path
 
 
-def crates(packages: list[dict[str, Any]], target: str) -> Iterator[Component]:
-    options = ["--locked", "--edges=normal,no-proc-macro", "--prefix=none", f"--target={target}"]
+def crates(packages: list[dict[str, Any]], target: str, features: str) -> Iterator[Component]:
+    options = ["--locked", "--edges=normal,no-proc-macro", "--prefix=none", f"--target={target}", features]
     tree = run("cargo", "tree", *options, "--package=millrace", "--package=millrace-bench")
     linked = set(re.findall(r"(?m)^(\S+) v(\S+)", tree))
 
@@ -162,11 +163,14 @@ def main() -> None:
     parser.add_argument("target", help="the Rust target")
     parser.add_argument("compiler", help="the C compiler that links for the target")
     parser.add_argument("commit", nargs="?", default="unknown")
+    parser.add_argument("--features", default="", help="the benchmark's cargo features, separated by commas")
     arguments = parser.parse_args()
 
-    metadata = run("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={arguments.target}")
+    features = "--features=" + ",".join(f"millrace-bench/{name}" for name in arguments.features.split(",") if name)
+    platform = f"--filter-platform={arguments.target}"
+    metadata = run("cargo", "metadata", "--locked", "--format-version=1", platform, features)
     packages = json.loads(metadata)["packages"]
-    components = list(crates(packages, arguments.target))
+    components = list(crates(packages, arguments.target, features))
     components += [glibc(arguments.compiler), libgcc(arguments.compiler), standard_library()]
 
     if arguments.format == "licenses":

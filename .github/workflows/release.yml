@@ -19,7 +19,7 @@ jobs:
           rustup toolchain install 1.95 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
           rustup default 1.95
           sudo apt-get update
-          sudo apt-get install --yes buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          sudo apt-get install --yes buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross protobuf-compiler
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/setup-java@v6
         with:

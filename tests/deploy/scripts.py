@@ -19,6 +19,7 @@ for argument; do
 done
 chmod +x "$output"/*
 echo "$RUSTFLAGS" >>rustflags
+echo "$*" >>builds
 """
 BUILD_TOOLS = {
     "bin/cargo": CARGO,
@@ -26,6 +27,7 @@ BUILD_TOOLS = {
     "bin/llvm-profdata": "echo _ZN8millrace4main",
     "bin/nm": "echo 0 T _ZN8millrace4main",
     "bin/java": "",
+    "bin/protoc": "",
     "bin/git": '[ "$1" = ls-files ] || echo 1',
     "bin/python3": "",
     "bench-harness/clients/run.sh": "",
@@ -81,6 +83,10 @@ def pgo() -> None:
     run_in(root, *script, "docs/deploy/build.sh")
     assert tarball.exists()
     assert len(set((root / "rustflags").read_text().splitlines())) == 1, "other flags would rebuild everything"
+    for build in (root / "builds").read_text().splitlines():
+        is_benchmark = "--bin=millrace-bench" in build
+        assert ("--features=foreign" in build) == is_benchmark, build
+        assert not is_benchmark or build.count("--bin=") == 1, "the broker would get the benchmark's features"
     refused("exited with 1", run_in, root, *script, "false")
 
 

@@ -173,6 +173,18 @@ impl Leading {
         }
     }
 
+    /// Whether a fetch reports an earlier state than the follower's previous one did.
+    #[inline]
+    pub fn is_regression(&self, fetched: FollowerFetch) -> bool {
+        self.followers.get(&fetched.broker).is_some_and(|follower| {
+            follower.end.is_some_and(|end| {
+                fetched.offset < end
+                    || fetched.log_start < follower.log_start
+                    || fetched.broker_epoch < follower.broker_epoch
+            })
+        })
+    }
+
     /// Records a follower's fetch. `end` is the leader's log end offset.
     ///
     /// Returns `false` if the broker is not a replica of the partition.

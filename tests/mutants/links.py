@@ -13,6 +13,8 @@ MUTANTS = [
     Mutant("silent-fetcher", "a follower waits for TCP after an outage", "src/shard/metadata/witness.rs",
            "if responded_at.plus_ms(REDIAL_MS)", "if !@ && responded_at.plus_ms(REDIAL_MS)",
            test=("sim", "a_follower_replaces_the_connection")),
+    Mutant("late-fetch", "an idle session never corrects an outdated position", "src/shard/replicas/leading.rs",
+           "if is_regression {", "if is_regression && !@ {", test=("sim", "a_late_fetch_does_not_hold_back")),
     Mutant("whole-response", "a response is observed only when it is complete",
            "src/shard/network/channels/progress.rs", "ops.last_mut()", "ops.last_mut().filter(|_| !@)", test=THIN_LINK),
     Mutant("fixed-raft-deadline", "Raft times out while a response arrives", "src/shard/metadata/quorum.rs",

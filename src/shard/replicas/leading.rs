@@ -522,14 +522,21 @@ impl Replicas {
         let now_ms = lag_check(cx).now_ms;
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let end = partition.log.written_offset().0;
-        if let Some(Role::Leading(leading)) =
-            partition.replica.as_mut().map(|replica| &mut replica.role)
-            && leading.on_fetch(fetched, end, now_ms)
-        {
-            self.advance_replica(cx, id);
-            if let Some(partition) = self.partitions.get_mut(id) {
-                partition.settle_deletions(cx);
-            }
+        let role = partition.replica.as_mut().map(|replica| &mut replica.role);
+        let Some(Role::Leading(leading)) = role else { return };
+        let is_regression = leading.is_regression(fetched);
+        if !leading.on_fetch(fetched, end, now_ms) {
+            return;
+        }
+
+        if is_regression {
+            // TCP may deliver a fetch late on a connection that the follower has replaced. The new
+            // session reports the true position again only if the partition is woken.
+            self.wake_partition(cx, id);
+        }
+        self.advance_replica(cx, id);
+        if let Some(partition) = self.partitions.get_mut(id) {
+            partition.settle_deletions(cx);
         }
     }
 

@@ -1,14 +1,16 @@
 //! Scenarios for the connections between nodes: short outages, thin links and long round trips.
 //!
-//! Four nodes run with the default timeouts. The first is only a broker, and the others vote.
+//! Nodes run with the default timeouts. Most scenarios have four, of which the first does not vote.
 
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
+use millrace_net::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
-use super::node::id_of;
+use super::node::{id_of, leader_index};
 use super::script::Script;
 use super::terms::{Control, Parameters, Scenario};
 use super::{Cluster, MS, SECOND};
@@ -85,6 +87,16 @@ fn topic_on(name: String, nodes: &[usize]) -> CreatableTopic {
     }
 }
 
+fn produce(cluster: &mut Cluster, leader: usize, value: &[u8]) -> Result<(), String> {
+    let mut batch = BatchBuilder::new(BatchSpec::default());
+    batch.append(1, None, Some(value), &[]);
+    let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
+    let topic_data =
+        vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
+    let request = ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 5_000, topic_data };
+    cluster.call_node(leader, &request, 9).map(drop)
+}
+
 /// Cuts a distant broker off for less than its session, several times. It must not be fenced.
 pub fn short_outages(seed: u64) -> Result<(), String> {
     let (mut cluster, victim) = cluster_and_victim(seed)?;
@@ -136,14 +148,7 @@ fn replicate_despite(
     cluster.run(SECOND)?;
     fault(&mut cluster);
 
-    let mut batch = BatchBuilder::new(BatchSpec::default());
-    batch.append(1, None, Some(&vec![7; 10 * THIN_BYTES_PER_SECOND]), &[]);
-    let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
-    let topic_data =
-        vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
-    let request = ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 5_000, topic_data };
-    cluster.call_node(leader, &request, 9)?;
-
+    produce(&mut cluster, leader, &vec![7; 10 * THIN_BYTES_PER_SECOND])?;
     until(&mut cluster, "the follower has the batch", |cluster| {
         cluster.nodes[victim].logs_of(TOPIC).any(|(_, log)| log.size_bytes() > 0)
     })
@@ -180,5 +185,88 @@ pub fn slow_setup(seed: u64) -> Result<(), String> {
 
     until(&mut cluster, "the broker has metadata", |cluster| {
         cluster.nodes[OBSERVER].image().is_some_and(|image| image.offset() > 0)
+    })
+}
+
+/// Delivers an outdated fetch of one follower while the other lacks a record, as TCP does after an
+/// outage. The record must be committed as soon as both have it, without a further write.
+pub fn late_fetch(seed: u64) -> Result<(), String> {
+    const LEADER: usize = 1;
+    const FOLLOWER: usize = 2;
+    let mut cluster = new_cluster(seed);
+    for node in &mut cluster.nodes {
+        node.adjust_setup = |setup| setup.replicas.lag_ms_max = 30_000;
+    }
+    cluster.await_health()?;
+    let topics = vec![topic_on(TOPIC.to_owned(), &[LEADER, FOLLOWER, OBSERVER])];
+    cluster.call_node(LEADER, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
+    cluster.run(SECOND)?;
+
+    cluster.nodes[OBSERVER].pause_until(cluster.now + 2 * SECOND);
+    produce(&mut cluster, LEADER, b"line")?;
+    cluster.pause(1_500)?;
+
+    let partitions = vec![FetchPartition { partition_max_bytes: 1_000, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: TOPIC.to_owned(), partitions, ..Default::default() }];
+    let outdated = FetchRequest { replica_id: id_of(FOLLOWER).0, topics, ..Default::default() };
+    cluster.call_node(LEADER, &outdated, 12)?;
+
+    cluster.run(2 * SECOND)?;
+    if has_committed(&cluster, LEADER) { Ok(()) } else { Err("the write still waits".to_owned()) }
+}
+
+fn has_committed(cluster: &Cluster, node: usize) -> bool {
+    cluster.nodes[node].logs_of(TOPIC).any(|(_, log)| log.high_watermark().0 > 0)
+}
+
+/// Elects a replica that lacks a committed record, and delays its report of that loss. The replica
+/// with the record returns meanwhile without its high watermark, and must not truncate its log.
+pub fn late_report_of_a_loss(seed: u64) -> Result<(), String> {
+    const CONTROLLER: usize = 0;
+    const COMPLETE: usize = 1;
+    const STALE: usize = 2;
+    let terms = Parameters {
+        control: Control::First,
+        has_moves: false,
+        is_synced: false,
+        ..Parameters::scripted(seed, 3, Scenario::Mixed)
+    };
+    let mut cluster = Cluster::new(terms, false);
+    cluster.nodes.iter_mut().for_each(|node| node.has_default_timeouts = true);
+    cluster.await_health()?;
+
+    let mut topic = topic_on(TOPIC.to_owned(), &[COMPLETE, STALE]);
+    let name = "min.insync.replicas".to_owned();
+    topic.configs.push(CreatableTopicConfig { name, value: Some("1".to_owned()) });
+    let creation = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+    cluster.call_node(CONTROLLER, &creation, 5)?;
+    cluster.run(SECOND)?;
+
+    let never = cluster.now + 3_600 * SECOND;
+    cluster.nodes[STALE].kill(never);
+    produce(&mut cluster, COMPLETE, b"committed")?;
+    until(&mut cluster, "the record is committed", |cluster| has_committed(cluster, COMPLETE))?;
+
+    cluster.nodes[COMPLETE].kill(never);
+    cluster.nodes[COMPLETE].erase_disk(|name| !name.ends_with("checkpoint"));
+    cluster.nodes[STALE].resume();
+    until(&mut cluster, "only the stale replica can lead", |cluster| {
+        cluster.nodes[STALE].is_serving() && leader_index(cluster.image(), TOPIC, 0).is_none()
+    })?;
+    cluster.run(SECOND)?;
+
+    // The new leader learns of its election from a fetch that is already parked.
+    cluster.network.partition(STALE, CONTROLLER, cluster.now + 4 * SECOND);
+    let partitions = TopicPartitions { topic: TOPIC.to_owned(), partitions: vec![0] };
+    let topic_partitions = Some(vec![partitions]);
+    let election = ElectLeadersRequest { election_type: 1, topic_partitions, timeout_ms: 100 };
+    cluster.call_node(CONTROLLER, &election, 2)?;
+    until(&mut cluster, "the stale replica leads", |cluster| {
+        leader_index(cluster.image(), TOPIC, 0) == Some(STALE)
+    })?;
+
+    cluster.nodes[COMPLETE].resume();
+    until(&mut cluster, "both replicas have the record", |cluster| {
+        has_committed(cluster, COMPLETE) && has_committed(cluster, STALE)
     })
 }

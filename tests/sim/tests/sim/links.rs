@@ -32,3 +32,13 @@ fn the_setup_timeout_grows_until_a_connection_succeeds() {
 fn a_follower_replaces_the_connection_that_an_outage_has_silenced() {
     check(links::silent_connections);
 }
+
+#[test]
+fn a_follower_keeps_its_records_until_a_recovering_leader_has_reported_its_loss() {
+    check(links::late_report_of_a_loss);
+}
+
+#[test]
+fn a_late_fetch_does_not_hold_back_the_high_watermark() {
+    check(links::late_fetch);
+}

@@ -40,6 +40,10 @@ pub fn tcp_socket(addr: SocketAddr, buffers: SocketBuffers) -> io::Result<Socket
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
     set_keepalive(&socket)?;
+    // TCP doubles the pause between retransmissions, so a short outage could last twice as long. With
+    // fewer than four packets in flight, this keeps the first six pauses equal (see the kernel's
+    // tcp-thin.rst). A sandbox may lack the option.
+    let _is_a_hint = socket.set_tcp_thin_linear_timeouts(true);
 
     if let Some(bytes) = buffers.send_bytes {
         socket.set_send_buffer_size(bytes as usize)?;
@@ -187,6 +191,21 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn accepted_sockets_inherit_linear_retransmission_timeouts() {
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        let buffers = SocketBuffers { send_bytes: None, receive_bytes: None };
+        let listener = tcp_socket(any_port, buffers).unwrap();
+        listener.set_nonblocking(false).unwrap();
+        listener.bind(&any_port.into()).unwrap();
+        listener.listen(1).unwrap();
+
+        let address = listener.local_addr().unwrap().as_socket().unwrap();
+        let _client = TcpStream::connect(address).unwrap();
+        let (accepted, _) = listener.accept().unwrap();
+        assert!(accepted.tcp_thin_linear_timeouts().unwrap());
+    }
 
     /// A loopback socket that is bound and refuses connections.
     fn bound() -> (Socket, SocketAddr) {

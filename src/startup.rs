@@ -23,7 +23,8 @@ pub enum StartupError {
     #[error(transparent)]
     Tls(#[from] ListenerTlsError),
     /// No cluster has appeared at these addresses before the timeout.
-    #[error("there is no cluster at {}", .0.join(", "))]
+    #[error("there is no cluster at {} after five minutes; check that all nodes of --join run and \
+         reach each other, then start this node again", .0.join(", "))]
     NoCluster(Vec<String>),
     /// The cluster is unreachable, or has not granted a node id.
     #[error("cannot join {}: {error}", seeds.join(", "))]

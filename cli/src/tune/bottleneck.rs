@@ -41,23 +41,32 @@ pub struct Options {
 impl Options {
     pub(super) fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
-        let nodes = watch(&mut cluster, Duration::from_secs(self.duration))?;
+        let Observation { nodes, is_complete } =
+            watch(&mut cluster, Duration::from_secs(self.duration))?;
         let mut found = decide(&nodes);
         add_analyses(&mut cluster, &mut found);
 
         if self.common.output().is_json() {
             return output::json(&json!({
                 "bottleneck": found.first().map_or("none", |first| first.kind.name()),
+                "complete": is_complete,
                 "findings": found.iter().map(finding_json).collect::<Value>(),
                 "nodes": nodes.iter().map(node_json).collect::<Value>(),
             }));
         }
-        print(&nodes, &found)
+        print(&nodes, &found, is_complete)
     }
 }
 
+/// The load of the nodes that responded throughout.
+struct Observation {
+    nodes: Vec<NodeLoad>,
+    /// Whether no node stopped responding meanwhile.
+    is_complete: bool,
+}
+
 /// Samples every node until `duration` has passed. A node that stops responding is left out.
-fn watch(cluster: &mut Cluster, duration: Duration) -> Result<Vec<NodeLoad>, CliError> {
+fn watch(cluster: &mut Cluster, duration: Duration) -> Result<Observation, CliError> {
     let wanted = ApiVersionsRequest { wants_usage: true, ..ApiVersionsRequest::default() };
     // The first report only starts the sampling of the connections.
     let nodes = node_report::of_all_nodes(cluster, &wanted)?;
@@ -90,7 +99,7 @@ fn watch(cluster: &mut Cluster, duration: Duration) -> Result<Vec<NodeLoad>, Cli
     }
 
     let loads = samples.iter().filter_map(|(id, samples)| NodeLoad::of(nodes[id].node_id, samples));
-    Ok(loads.collect())
+    Ok(Observation { nodes: loads.collect(), is_complete: samples.len() == nodes.len() })
 }
 
 /// Puts the recommendation of `topic analyze` first, where fewer bytes would help.
@@ -113,11 +122,16 @@ fn add_analyses(cluster: &mut Cluster, found: &mut [Bottleneck]) {
     }
 }
 
-fn print(nodes: &[NodeLoad], found: &[Bottleneck]) -> Result<(), CliError> {
+fn print(nodes: &[NodeLoad], found: &[Bottleneck], is_complete: bool) -> Result<(), CliError> {
     let mut lines = Vec::new();
     if found.is_empty() {
         lines.push("bottleneck: none".to_owned());
-        if nodes.iter().all(|node| node.topics.is_empty()) {
+        if !is_complete {
+            lines.push(
+                "  This is inconclusive, because a node stopped responding. Run `millrace doctor`."
+                    .to_owned(),
+            );
+        } else if nodes.iter().all(|node| node.topics.is_empty()) {
             lines.push(
                 "  No producer was writing. Run this command while the load is on.".to_owned(),
             );

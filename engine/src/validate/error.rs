@@ -44,7 +44,14 @@ impl std::fmt::Display for RejectionReason {
         match self {
             Self::NoKey => f.write_str("a compacted topic needs a key in every record"),
             Self::Timestamp { timestamp, earliest, latest } => {
-                write!(f, "timestamp {timestamp} is outside [{earliest}, {latest}]")
+                let (side, limit) =
+                    if timestamp > latest { ("after", latest) } else { ("before", earliest) };
+                let seconds = timestamp.abs_diff(*limit).div_ceil(1_000);
+                write!(
+                    f,
+                    "timestamp {timestamp} is {seconds} s {side} the limit that \
+                     message.timestamp.{side}.max.ms sets"
+                )
             }
             Self::LogAppendTime => {
                 f.write_str("a producer may not set the timestamp type LogAppendTime")

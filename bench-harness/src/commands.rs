@@ -270,11 +270,27 @@ pub(crate) fn workloads_command(args: &WorkloadsArgs) -> Result<()> {
 
         let Plan { warmup_s, duration_s, .. } = load.plan;
         let timing = format!("`run` measures {duration_s} s after a warm-up of {warmup_s} s");
-        let mut lines = vec![load.name, load.description, plan_line(&load.plan), timing];
+        let payload = format!("payload: {}", describe_content(&load.plan.content));
+        let mut lines = vec![load.name, load.description, plan_line(&load.plan), payload, timing];
         lines.retain(|line| !line.is_empty());
         descriptions.push(lines.join("\n  "));
     }
     print_line(&descriptions.join("\n\n"))
+}
+
+fn describe_content(content: &Content) -> String {
+    match content {
+        Content::Access | Content::Syslog => "generated log lines".to_owned(),
+        Content::Json | Content::JsonAccess => "generated JSON lines".to_owned(),
+        Content::Random => "random bytes".to_owned(),
+        Content::Numbers => "consecutive integers".to_owned(),
+        Content::File(path) => format!("the lines of {}", path.display()),
+        Content::Parts(path, _) => format!("the parts of {}", path.display()),
+        Content::Whole(path) => format!("all of {}", path.display()),
+        Content::PartlyRandom { per_mille, count } => {
+            format!("a pool of {count} with {} % random bytes", f64::from(*per_mille) / 10.0)
+        }
+    }
 }
 
 /// A smaller payload file repeats within a batch of librdkafka's default size.
@@ -371,15 +387,17 @@ fn rate(text: &str, plan: &Plan) -> Result<f64> {
         ("mib", 1_048_576.0),
         ("kib", 1_024.0),
     ];
+    let invalid = || {
+        format!("invalid rate {text}: expected records or bytes per second, such as 5000 or 50MB")
+    };
     let in_bytes = units.iter().find_map(|(unit, bytes)| Some((lower.strip_suffix(unit)?, *bytes)));
     let rate = match in_bytes {
         Some((count, bytes)) => {
-            let count: f64 =
-                count.trim().parse().with_context(|| format!("invalid rate {text}"))?;
+            let count: f64 = count.trim().parse().ok().with_context(invalid)?;
             let pool = millrace_load::plan::content::Pool::new(&plan.content, &plan.sizes)?;
             count * bytes / pool.mean_bytes(plan.stamp_bytes())
         }
-        None => lower.parse().with_context(|| format!("invalid rate {text}"))?,
+        None => lower.parse().ok().with_context(invalid)?,
     };
 
     if rate > 0.0 && rate < 1e9 {

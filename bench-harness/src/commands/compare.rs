@@ -221,7 +221,7 @@ fn compare_all(
             break;
         }
 
-        bar.suspend(|| announce(load, targets.len() * (rounds.warmup + rounds.measured)));
+        bar.suspend(|| announce(load, targets.len(), rounds));
         let mut comparison = run_rounds(targets, load, rounds, stop, |running| {
             let name =
                 format!("{} {} {}/{}", running.load, running.target, running.round, running.rounds);
@@ -250,9 +250,14 @@ fn compare_all(
 }
 
 /// Says how long a workload will take, because redirected output has no progress bar.
-fn announce(load: &Load, runs: usize) {
+fn announce(load: &Load, targets: usize, rounds: Rounds) {
     let Load { name, plan: Plan { warmup_s, duration_s, .. }, .. } = load;
-    let line = format!("{name}: {runs} runs of {duration_s} s, each after {warmup_s} s of warm-up");
+    let discarded = targets * rounds.warmup;
+    let runs = discarded + targets * rounds.measured;
+    let line = format!(
+        "{name}: {runs} runs of {duration_s} s, each after {warmup_s} s of warm-up; the first \
+         {discarded} are discarded"
+    );
     // The files receive the results even if the terminal is gone.
     drop(writeln!(std::io::stderr(), "{line}"));
 }

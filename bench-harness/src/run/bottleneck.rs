@@ -20,6 +20,9 @@ const DISK_BUSY: f64 = 75.0;
 /// A throttled disk is not busy.
 const IO_STALL: f64 = 50.0;
 
+/// A generator that uses fewer cores is not what keeps a shared machine busy.
+const IDLE_CORES: f64 = 0.1;
+
 /// What kept a run from being faster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -110,8 +113,9 @@ impl Bottleneck {
         let network = nodes.iter().filter_map(|node| node.host.network_busy).reduce(f64::max);
 
         // A machine that both sides saturate is attributed to the one that uses more of it.
+        let node_cores: f64 = nodes.iter().map(Usage::cores).sum();
         let is_generators_machine =
-            !load.is_local || load.generator_cores > nodes.iter().map(Usage::cores).sum();
+            !load.is_local || load.generator_cores > node_cores.max(IDLE_CORES);
         // The disk comes last, because a fast one can be busy all the time and still do more.
         let candidates = [
             (load.is_on_schedule, Resource::OfferedRate),
@@ -158,6 +162,19 @@ mod tests {
     use super::*;
     use crate::cgroup::CpuUsage;
     use crate::hosts::hardware::HostUse;
+
+    #[test]
+    fn an_idle_generator_is_not_blamed_for_other_programs() {
+        let load = Load {
+            is_local: true,
+            generator_machine: 99.0,
+            generator_cores: 0.02,
+            ..Load::default()
+        };
+        let host = HostUse { cpu_busy: 99.0, ..HostUse::default() };
+        let node = Usage { seconds: 1.0, host, ..Usage::default() };
+        assert_eq!(Bottleneck::of(load, &[node]).resource, Resource::Cpu);
+    }
 
     #[test]
     fn each_saturated_resource_is_named() {

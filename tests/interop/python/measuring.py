@@ -28,11 +28,11 @@ def begin(it):
     return it.nodes[0] if it.nodes else it.start(it.node())
 
 
-def measure(it, flags):
+def measure(it, flags, expected_status=0):
     """What a run without a warm-up finds."""
     path = f"{it.folder}/found.json"
     status, said = bench("run", "--bootstrap", begin(it).address, "--warmup", 0, "--json", path, *flags.split())
-    it.checks.equal(f"the status: {said}", status, 0)
+    it.checks.equal(f"the status: {said}", status, expected_status)
     with open(path) as file:
         return json.load(file)[0]
 
@@ -216,7 +216,7 @@ def payloads_are_the_lines_of_a_file(it):
 
 def records_are_too_large(it):
     # https://github.com/mostafa/xk6-kafka/issues/181
-    found = measure(it, "--record-size 1450000 --rate 5 --duration 1")
+    found = measure(it, "--record-size 1450000 --rate 5 --duration 1", expected_status=1)
     it.checks.equal("refused, acknowledged", (found["errors"], found["totals"]["acknowledged"]), ({"MESSAGE_TOO_LARGE": 5}, 0))
 
 

@@ -84,11 +84,14 @@ impl Run {
     /// Stalls the disks of the first `count` nodes for 12 s, and returns when they work again.
     pub fn freeze_disks(&mut self, count: usize) -> Result<(), String> {
         let until = self.0.now + 12 * SECOND;
-        for node in &mut self.0.nodes[..count] {
-            node.stalled_until = until;
-            node.world.stall_disk(DiskStall { dir: LOG_DIR.into(), until, blocks_shards: false });
-        }
+        (0..count).for_each(|node| self.stall_disk(node, until));
         self.0.run(12 * SECOND)
+    }
+
+    fn stall_disk(&mut self, node: usize, until: u64) {
+        let node = &mut self.0.nodes[node];
+        node.stalled_until = until;
+        node.world.stall_disk(DiskStall { dir: LOG_DIR.into(), until, blocks_shards: false });
     }
 
     /// Waits until all replicas are in sync, and returns how many seconds that took.
@@ -112,16 +115,45 @@ impl Run {
         self.await_isr().map(drop)
     }
 
+    /// Restarts a node that is not the controller before its session ends. Returns the milliseconds
+    /// until it serves again.
+    pub fn restart_at_once(&mut self) -> Result<u64, String> {
+        let node = usize::from(self.0.quorum_leader() == Some(0));
+        let killed_at = self.0.now;
+        self.0.nodes[node].kill(killed_at + 10 * MS);
+
+        while !self.0.nodes[node].is_serving() && self.0.now < killed_at + 30 * SECOND {
+            self.0.pause(10)?;
+        }
+        Ok((self.0.now - killed_at) / MS)
+    }
+
+    /// Stalls one node's disk, so that its coordinators stop while its metadata still names it as
+    /// their leader. Returns the errors of ListGroups until they have moved.
+    pub fn list_groups_during_stall(&mut self, node: usize) -> Result<Vec<ErrorCode>, String> {
+        self.create_offsets_topic()?;
+        let until = self.0.now + 12 * SECOND;
+        self.stall_disk(node, until);
+        self.list_groups_until(until)
+    }
+
     /// Restarts all nodes, and returns the errors of ListGroups in the following seconds.
     pub fn list_groups_after_start(&mut self) -> Result<Vec<ErrorCode>, String> {
-        let request = FindCoordinatorRequest { key: "group".to_owned(), ..Default::default() };
-        self.0.call_node(0, &request, 2)?;
-        self.0.run(2 * SECOND)?;
+        self.create_offsets_topic()?;
         let now = self.0.now;
         self.0.nodes.iter_mut().for_each(|node| node.kill(now + SECOND));
+        self.list_groups_until(now + 8 * SECOND)
+    }
 
+    fn create_offsets_topic(&mut self) -> Result<(), String> {
+        let request = FindCoordinatorRequest { key: "group".to_owned(), ..Default::default() };
+        self.0.call_node(0, &request, 2)?;
+        self.0.run(2 * SECOND)
+    }
+
+    fn list_groups_until(&mut self, end: u64) -> Result<Vec<ErrorCode>, String> {
         let mut errors = Vec::new();
-        while self.0.now < now + 8 * SECOND {
+        while self.0.now < end {
             for node in 0..REPLICAS {
                 let response = self.0.call_node(node, &ListGroupsRequest::default(), 4)?;
                 errors.extend(

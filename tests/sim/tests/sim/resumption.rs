@@ -54,3 +54,23 @@ fn group_listing_after_a_start_fails_only_with_a_retriable_error() -> Result<(),
     }
     Ok(())
 }
+
+#[test]
+fn group_listing_during_a_handover_fails_only_with_a_retriable_error() -> Result<(), String> {
+    let mut errors = Vec::new();
+    for node in 0..3 {
+        errors.extend(Run::start(0)?.list_groups_during_stall(node)?);
+    }
+
+    errors.retain(|error| *error != ErrorCode::None);
+    errors.dedup();
+    assert_eq!(errors, [ErrorCode::CoordinatorLoadInProgress]);
+    Ok(())
+}
+
+#[test]
+fn restarted_node_registers_as_soon_as_its_session_ends() -> Result<(), String> {
+    let simulated_ms = Run::start(0)?.restart_at_once()?;
+    assert!(simulated_ms < 2_000, "{simulated_ms} ms");
+    Ok(())
+}

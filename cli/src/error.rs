@@ -140,8 +140,8 @@ impl From<millrace_client::Error> for CliError {
             ErrorKind::Tls => Self::unreachable(message)
                 .hint("check that security.protocol matches the listener, and see the broker's log"),
             ErrorKind::Closed(_) => Self::unreachable(message).hint(
-                "the broker may have stopped, so see its log; if every attempt ends like this, the \
-                 listener may have TLS or SASL, which needs --command-config",
+                "the broker may have stopped, so see its log; if every attempt ends like this, check \
+                 that this is a Kafka listener, and give --command-config if it has TLS or SASL",
             ),
             ErrorKind::Protocol => Self::unreachable(message).hint(
                 "check that this is a Kafka listener, and see the broker's log; a listener with TLS \

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, Op, PooledBuffer, SocketId, Token};
 use millrace_net::header::{RequestHeader, append_request, decode_response_header, read_response};
 use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsRequest, Caller};
@@ -208,6 +209,19 @@ impl Link {
     fn request_deadline(&self) -> Option<Mono> {
         Some(self.silent_since()?.plus_ms(self.sent.front()?.wait_ms))
     }
+
+    /// Sets the deadline to that of the oldest request, or else to the re-authentication.
+    fn update_deadline(&mut self, channel: Channel, deadlines: &mut Deadlines<Timer>) {
+        let due = self.request_deadline().or(self.security.renews_at);
+        deadlines.reset(&mut self.deadline, due, Timer::Channel(channel));
+    }
+
+    /// Schedules the TLS layer, if there is one, to run later in this turn.
+    fn schedule_tls(&self, channel: Channel, active_tls: &mut Vec<Channel>) {
+        if self.security.tls.is_some() {
+            active_tls.push(channel);
+        }
+    }
 }
 
 /// The failures of an address since a connection to it last worked.
@@ -347,7 +361,7 @@ impl Network {
         link.deadline = None;
         // Arriving bytes do not move the timer, which would cost more than this check.
         if link.request_deadline().is_some_and(|deadline| deadline > cx.now.mono) {
-            return self.update_channel_deadline(channel);
+            return link.update_deadline(channel, &mut self.deadlines);
         }
 
         match link.stage {
@@ -591,23 +605,8 @@ impl Network {
             wait_ms,
         });
 
-        self.schedule_tls(channel);
-        self.update_channel_deadline(channel);
-    }
-
-    /// Schedules the channel's TLS layer, if it has one, to run later in this turn.
-    fn schedule_tls(&mut self, channel: Channel) {
-        let link = self.peers.links.get(&channel);
-        if link.is_some_and(|link| link.security.tls.is_some()) {
-            self.peers.active_tls.push(channel);
-        }
-    }
-
-    /// Sets the channel's deadline to that of the oldest request, or else to its re-authentication.
-    fn update_channel_deadline(&mut self, channel: Channel) {
-        let link = self.peers.links.get(&channel);
-        let due = link.and_then(|link| link.request_deadline().or(link.security.renews_at));
-        self.set_channel_deadline(channel, due);
+        link.schedule_tls(channel, &mut self.peers.active_tls);
+        link.update_deadline(channel, &mut self.deadlines);
     }
 
     /// Drops a channel's connection and in-flight requests, and schedules a reconnect.
@@ -651,7 +650,7 @@ impl Network {
             connection.on_received(data, &cx.pool, &mut frames, ops)
         });
 
-        self.schedule_tls(channel);
+        link.schedule_tls(channel, &mut self.peers.active_tls);
         self.on_response_frames(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
     }
 
@@ -690,7 +689,7 @@ impl Network {
             connection.on_filled(buffer, &cx.pool, &mut frames, ops)
         });
 
-        self.schedule_tls(channel);
+        link.schedule_tls(channel, &mut self.peers.active_tls);
         self.on_response_frames(cx, channel, frames, result.is_some_and(|result| result.is_ok()));
     }
 
@@ -712,7 +711,7 @@ impl Network {
             connection.on_sent();
             connection.flush(ops);
         });
-        self.schedule_tls(channel);
+        link.schedule_tls(channel, &mut self.peers.active_tls);
     }
 
     /// Handles a connection that the peer has closed.
@@ -748,7 +747,7 @@ impl Network {
                 cx.ops.extend(link.replaced.take().map(|socket| Op::Close { socket }));
             }
 
-            self.update_channel_deadline(channel);
+            link.update_deadline(channel, &mut self.deadlines);
             if sent.key == ApiKey::ApiVersions && sent.number == GREETING {
                 self.on_greeted(cx, channel, &frame);
             } else if [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].contains(&sent.key) {
@@ -793,7 +792,7 @@ impl Network {
         link.stage = Stage::Ready;
         link.failures = 0;
         self.peers.failing.remove(&link.route);
-        self.update_channel_deadline(channel);
+        link.update_deadline(channel, &mut self.deadlines);
         self.report(channel, PeerEvent::Ready);
     }
 

@@ -318,7 +318,7 @@ impl Supervisor<'_> {
 
         self.open_deferred()
             || self.settle_truncations()
-            || self.maybe_close_logs()
+            || self.cx.phase >= Phase::Draining && self.maybe_close_logs()
             || self.replicas.advance_moves(self.cx)
     }
 

@@ -67,6 +67,7 @@ impl Supervisor<'_> {
     }
 
     /// Closes the logs once no client is connected. Returns true on progress.
+    #[cold]
     pub(super) fn maybe_close_logs(&mut self) -> bool {
         let initial_phase = self.cx.phase;
         if initial_phase == Phase::Draining

@@ -169,13 +169,18 @@ impl Replica {
 
     /// Handles a locally written append. Returns true if its response must wait for the ISR.
     pub(crate) fn hold(&mut self, now: Mono, ticket: Ticket, appended: Appended) -> bool {
-        let Some(index) = self.queued.iter().position(|(queued, _)| *queued == ticket) else {
+        let index = self.queued.iter().position(|(queued, _)| *queued == ticket);
+        let Some((_, end)) = index.and_then(|index| self.queued.remove(index)) else {
             return false;
         };
-        if let Some((ticket, end)) = self.queued.remove(index) {
+
+        let append = HeldAppend { ticket, end, appended, since: now };
+        if self.held.back().is_none_or(|last| last.end <= end) {
+            self.held.push_back(append);
+        } else {
             // A duplicate can end before appends that already wait.
             let index = self.held.partition_point(|held| held.end <= end);
-            self.held.insert(index, HeldAppend { ticket, end, appended, since: now });
+            self.held.insert(index, append);
         }
         true
     }

@@ -385,6 +385,7 @@ impl Wals {
     }
 
     /// Creates missing WALs, and closes those that are too small so that they are replaced.
+    #[cold]
     fn resize(&mut self, cx: &mut Context) {
         for dir in std::mem::take(&mut self.grown) {
             self.maybe_create(cx, dir);
@@ -544,6 +545,7 @@ impl Wals {
     }
 
     /// Continues to write the `partition.metadata` of new logs.
+    #[cold]
     fn store_topic_ids(&mut self, cx: &mut Context, partitions: &mut Partitions) {
         let now = cx.now.mono;
         // `store_topic_id` starts the write if needed, and returns whether it has finished.
@@ -629,6 +631,8 @@ impl Wals {
 impl Replicas {
     /// Submits pending group commits and delivers WAL results to the logs. Returns true if it must
     /// be called again after the logs have ended their turns.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call costs more than these checks, in every turn")]
     pub(super) fn end_wal_turns(&mut self, cx: &mut Context, network: &Network) -> bool {
         let wals = &mut self.wals;
         if !wals.grown.is_empty() && !wals.is_creation_suspended {

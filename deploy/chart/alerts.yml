@@ -171,6 +171,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects records of client {{ $labels.client_id }} for topic {{ $labels.topic }}: {{ $labels.error }}"
           description: "The producer may have dropped them. Run `millrace doctor` for its address and the cause."
+      - alert: MillraceTopicRefused
+        expr: millrace_topic_refusals_by_client_total > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refuses topic {{ $labels.topic }} to client {{ $labels.client_id }}: {{ $labels.error }}"
+          description: "A producer may have dropped its records. Run `millrace doctor` for its address and the cause."
       - alert: MillraceShortOfDescriptors
         expr: increase(millrace_exhausted_total[10m]) > 0
         labels: { severity: warning }

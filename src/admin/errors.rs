@@ -7,11 +7,11 @@ use millrace_coordinator::GroupType;
 
 use super::metrics::{COUNTER, Family, Label, write_header};
 use crate::metrics::counters::Counters;
-use crate::metrics::rejected::{self, RejectionKey};
+use crate::metrics::rejected::{self, RejectionKey, RejectionKind};
 use crate::shard::api::table::HANDLED;
 
 /// Returns the families in the order in which [`write()`] renders them.
-pub(super) fn error_families() -> [Family; 3] {
+pub(super) fn error_families() -> [Family; 4] {
     [
         Family::new(
             "millrace_request_errors_total",
@@ -32,11 +32,18 @@ pub(super) fn error_families() -> [Family; 3] {
              appears within 5 s of its first rejection, and ends 15 minutes after its last. A shard \
              names 128 series, and counts the others with empty labels.",
         ),
+        Family::new(
+            "millrace_topic_refusals_by_client_total",
+            COUNTER,
+            "Topics of Metadata requests that allow auto-creation and that are denied, have an \
+             invalid name or stay missing, by `topic`, `client_id` and `error`. The series have the \
+             limits of `millrace_produce_rejections_by_client_total`.",
+        ),
     ]
 }
 
 pub(super) fn write(out: &mut String, shards: &[&Counters]) {
-    let [errors, rebalances, rejections] = error_families();
+    let [errors, rebalances, rejections, refusals] = error_families();
 
     write_header(out, &errors);
     for api in HANDLED {
@@ -57,12 +64,17 @@ pub(super) fn write(out: &mut String, shards: &[&Counters]) {
         let _ = writeln!(out, "{}{{type=\"{}\"}} {total}", rebalances.name, kind.name());
     }
 
-    write_header(out, &rejections);
-    for (RejectionKey { topic, client_id, error }, series) in rejected::of_node(shards) {
+    write_rejections(out, &rejections, shards, RejectionKind::Batch);
+    write_rejections(out, &refusals, shards, RejectionKind::Topic);
+}
+
+fn write_rejections(out: &mut String, family: &Family, shards: &[&Counters], kind: RejectionKind) {
+    write_header(out, family);
+    for (RejectionKey { topic, client_id, error }, series) in rejected::of_node(shards, kind) {
         let _ = writeln!(
             out,
             "{}{{topic=\"{}\",client_id=\"{}\",error=\"{error}\"}} {}",
-            rejections.name,
+            family.name,
             Label(&topic),
             Label(&client_id),
             series.count

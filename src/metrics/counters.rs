@@ -20,7 +20,7 @@ use crate::metrics::latency::{ApiLatency, StageLatency};
 use crate::metrics::mirrors::MirrorProgress;
 use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
-use crate::metrics::rejected::RejectedBatches;
+use crate::metrics::rejected::Rejections;
 use crate::metrics::slowest::Slowest;
 use crate::metrics::topics::TopicTally;
 
@@ -138,7 +138,9 @@ macro_rules! counters {
             /// The members of those groups.
             pub group_members: Published<Vec<MemberReport>>,
             /// The recent rejections of produced batches.
-            pub(crate) rejected: Published<RejectedBatches>,
+            pub(crate) rejected: Published<Rejections>,
+            /// The topics that Metadata responses have recently refused.
+            pub(crate) refused_topics: Published<Rejections>,
             /// The clients from which a request was arriving at the latest sample.
             pub(crate) receiving_from: Published<Vec<SocketAddr>>,
             /// The replicas that fail a check.
@@ -175,6 +177,7 @@ macro_rules! counters {
                     group_lags: Published::default(),
                     group_members: Published::default(),
                     rejected: Published::default(),
+                    refused_topics: Published::default(),
                     receiving_from: Published::default(),
                     replica_faults: Published::default(),
                     dir_moves: Published::default(),

@@ -12,6 +12,7 @@ use millrace_wire::{PartitionId, Uuid};
 use crate::config::security::unauthenticated_listeners;
 use crate::config::topic_config;
 use crate::metrics::counters::{Counter, Counters};
+use crate::metrics::rejected::RejectionKind;
 use crate::metrics::traffic::{BUSIEST_MAX, sent_rates, traffic};
 use crate::metrics::{filling, rejected, small_batches};
 use crate::setup::Setup;
@@ -123,9 +124,14 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
         });
     }
 
-    for summary in rejected::summaries(shards) {
-        let check = Check::RecordsRejected.name().to_owned();
-        findings.push(FindingReport { check, summary, partitions: Vec::new() });
+    for (kind, check) in [
+        (RejectionKind::Batch, Check::RecordsRejected),
+        (RejectionKind::Topic, Check::TopicRefused),
+    ] {
+        for summary in rejected::summaries(shards, kind) {
+            let check = check.name().to_owned();
+            findings.push(FindingReport { check, summary, partitions: Vec::new() });
+        }
     }
 
     for summary in small_batches::topics(&view.image, shards) {

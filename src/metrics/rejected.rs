@@ -1,4 +1,4 @@
-//! The batches that were rejected for good, by topic, client and error.
+//! The batches that were rejected for good and the topics that were refused, by topic, client and error.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,6 +10,15 @@ use crate::metrics::counters::Counters;
 
 /// A node has at most this many findings of rejections, and one for all others.
 const FINDINGS_MAX: usize = 20;
+
+/// What was rejected.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RejectionKind {
+    /// A batch of a Produce request.
+    Batch,
+    /// A topic of a Metadata request.
+    Topic,
+}
 
 /// What a series of rejections has in common. All fields are empty for those beyond a shard's limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,13 +41,17 @@ pub(crate) struct RejectionSeries {
 }
 
 /// The recent rejections of a shard or a node.
-pub(crate) type RejectedBatches = BTreeMap<RejectionKey, RejectionSeries>;
+pub(crate) type Rejections = BTreeMap<RejectionKey, RejectionSeries>;
 
 /// Combines the rejections of all shards.
-pub(crate) fn of_node(shards: &[&Counters]) -> RejectedBatches {
-    let mut combined = RejectedBatches::new();
+pub(crate) fn of_node(shards: &[&Counters], kind: RejectionKind) -> Rejections {
+    let mut combined = Rejections::new();
     for shard in shards {
-        for (key, series) in shard.rejected.read().iter() {
+        let published = match kind {
+            RejectionKind::Batch => &shard.rejected,
+            RejectionKind::Topic => &shard.refused_topics,
+        };
+        for (key, series) in published.read().iter() {
             let sum = combined.entry(key.clone()).or_default();
             let count = sum.count + series.count;
             if series.latest_at >= sum.latest_at {
@@ -51,8 +64,8 @@ pub(crate) fn of_node(shards: &[&Counters]) -> RejectedBatches {
 }
 
 /// Returns a summary of each series, beginning with the longest.
-pub(super) fn summaries(shards: &[&Counters]) -> Vec<String> {
-    let mut rejected = of_node(shards);
+pub(super) fn summaries(shards: &[&Counters], kind: RejectionKind) -> Vec<String> {
+    let mut rejected = of_node(shards, kind);
     let unnamed = rejected.remove(&RejectionKey::default());
     let mut ranked: Vec<_> = rejected.into_iter().collect();
     ranked.sort_by_key(|(_, series)| Reverse(series.count));
@@ -60,15 +73,17 @@ pub(super) fn summaries(shards: &[&Counters]) -> Vec<String> {
     let omitted = ranked.iter().skip(FINDINGS_MAX).map(|(_, series)| series).chain(&unnamed);
     let omitted: u64 = omitted.map(|series| series.count).sum();
 
+    let subject = match kind {
+        RejectionKind::Batch => "rejected batches",
+        RejectionKind::Topic => "refused metadata requests",
+    };
     let named = ranked.iter().take(FINDINGS_MAX).map(|(key, series)| {
         let RejectionKey { topic, client_id, error } = key;
         let RejectionSeries { count, host, cause, .. } = series;
         let topic = if topic.is_empty() { String::new() } else { format!(" for topic {topic}") };
         let host = host.map(|host| format!(" at {host}")).unwrap_or_default();
-        format!(
-            "rejected batches ({count}){topic} from client {client_id:?}{host}: {error}: {cause}"
-        )
+        format!("{subject} ({count}){topic} from client {client_id:?}{host}: {error}: {cause}")
     });
-    let others = (omitted > 0).then(|| format!("further rejected batches ({omitted})"));
+    let others = (omitted > 0).then(|| format!("further {subject} ({omitted})"));
     named.chain(others).collect()
 }

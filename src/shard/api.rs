@@ -4,6 +4,7 @@
 mod audit;
 mod dispatch;
 mod handlers;
+mod refused_topics;
 mod requests;
 mod slices;
 pub(crate) mod table;

@@ -146,6 +146,7 @@ pub(crate) struct Context {
     pub sent: sent::SentBytes,
     pub received: received::Received,
     rejected: rejected::RecentRejections,
+    refused_topics: rejected::RecentRejections,
     pub phase: Phase,
     /// Empty until startup has read or created the id.
     pub cluster_id: Arc<str>,
@@ -198,7 +199,8 @@ impl Context {
             topics: Topics::default(),
             sent: sent::SentBytes::default(),
             received: received::Received::default(),
-            rejected: rejected::RecentRejections::default(),
+            rejected: rejected::RecentRejections::logged(),
+            refused_topics: rejected::RecentRejections::default(),
             phase: Phase::Created,
             cluster_id: Arc::from(""),
             metadata_epoch: LeaderEpoch(METADATA_LEADER_EPOCH),

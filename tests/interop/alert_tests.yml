@@ -348,6 +348,19 @@ tests:
               description: "The producer may have dropped them. Run `millrace doctor` for its address and the cause."
   - interval: 1m
     input_series:
+      - { series: 'millrace_topic_refusals_by_client_total{job="a",instance="n1",topic="t",client_id="web",error="TOPIC_AUTHORIZATION_FAILED"}', values: '_x5 1x14 stale' }
+    alert_rule_test:
+      - { alertname: MillraceTopicRefused, eval_time: 4m, exp_alerts: [] }
+      - { alertname: MillraceTopicRefused, eval_time: 21m, exp_alerts: [] }
+      - alertname: MillraceTopicRefused
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: a, instance: n1, topic: t, client_id: web, error: TOPIC_AUTHORIZATION_FAILED }
+            exp_annotations:
+              summary: "n1 refuses topic t to client web: TOPIC_AUTHORIZATION_FAILED"
+              description: "A producer may have dropped its records. Run `millrace doctor` for its address and the cause."
+  - interval: 1m
+    input_series:
       - { series: 'millrace_exhausted_total{job="a",instance="n1"}', values: '3x4 4x15' }
     alert_rule_test:
       - { alertname: MillraceShortOfDescriptors, eval_time: 4m, exp_alerts: [] }

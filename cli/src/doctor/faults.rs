@@ -32,6 +32,7 @@ const METRICS: &[(&str, Check)] = &[
     ("millrace_mirror_partitions_stalled", Check::MirrorStalled),
     ("millrace_mirror_sync_errors", Check::MirrorIncomplete),
     ("millrace_produce_rejections_by_client_total", Check::RecordsRejected),
+    ("millrace_topic_refusals_by_client_total", Check::TopicRefused),
 ];
 
 /// Requests a node's findings.

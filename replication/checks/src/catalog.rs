@@ -230,6 +230,10 @@ checks! {
     RecordsRejected "records-rejected" Warning Node,
         "Records were rejected in the last 15 minutes, and their producers may have dropped them.",
         "Fix the named client, or change the topic's setting or the ACL that the cause names.";
+    TopicRefused "topic-refused" Warning Node,
+        "Clients were refused a topic in the last 15 minutes. A producer may then drop its records \
+         without sending them.",
+        "Add the missing ACL, create the topic, or correct its name in the client.";
     GroupOvertaken "group-overtaken" Warning Cluster,
         "Records were deleted before a group had read them.",
         "Start or speed up its consumers, or raise the topic's retention.ms or retention.bytes. \

@@ -1,5 +1,5 @@
 //! Logs topics that clients request but that are not auto-created. Many clients hide the error
-//! code, so this log line may be the operator's only clue why no records arrive.
+//! code, and the code would not give the reason.
 
 use millrace_io::Mono;
 use millrace_net::messages::metadata::MetadataRequest;
@@ -42,12 +42,7 @@ impl Uncreated {
 
 impl Handler<'_> {
     /// Logs a topic of a Metadata request for which auto-creation is not attempted.
-    pub(super) fn report_uncreated(&mut self, now: Mono, body: &MetadataRequest, version: i16) {
-        // The client has declined auto-creation, so a missing topic is expected.
-        if !body.allow_auto_topic_creation && version >= 4 {
-            return;
-        }
-
+    pub(super) fn report_uncreated(&mut self, now: Mono, body: &MetadataRequest) {
         let is_off = !self.cx.setup.topics.auto_create_topics;
         let mut names = body.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
         let refused = names.find_map(|name| {
@@ -68,7 +63,7 @@ impl Handler<'_> {
     }
 
     /// Logs the topics that the controller refused to create. `names` must be in request order.
-    pub(super) fn report_refused<'a>(
+    pub(super) fn report_failed_creations<'a>(
         &mut self,
         now: Mono,
         names: impl Iterator<Item = &'a String>,

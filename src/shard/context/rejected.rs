@@ -1,4 +1,5 @@
-//! Counts and logs the produced batches that are rejected for good, in bounded memory and log volume.
+//! Tracks the produced batches that are rejected for good and the topics that clients are refused, in
+//! bounded memory and log volume.
 //!
 //! Clients choose the names, so their number and length are limited. Only a rejection costs anything.
 
@@ -8,10 +9,13 @@ use std::sync::Arc;
 
 use millrace_io::Mono;
 use millrace_net::ErrorCode;
+use millrace_replication::Image;
+use millrace_wire::Uuid;
 use tracing::warn;
 
 use crate::logging::target;
-use crate::metrics::rejected::{RejectionKey, RejectionSeries};
+use crate::metrics::published::Published;
+use crate::metrics::rejected::{RejectionKey, RejectionSeries, Rejections};
 use crate::metrics::slowest::CLIENT_ID_CHARS_MAX;
 use crate::shard::context::{Context, PartitionId};
 
@@ -30,7 +34,7 @@ const TEXT_BYTES_MAX: usize = 400;
 /// The cause of a rejection for an unknown topic or partition.
 pub(crate) const MISSING_PARTITION: &str = "the topic or the partition does not exist";
 
-/// A batch, or an unreadable request, that was rejected.
+/// A batch, an unreadable request or the lookup of a topic that was rejected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rejection<'a> {
     /// The topic, or an empty string if it is unknown.
@@ -55,7 +59,8 @@ pub(super) struct RecentRejections {
     tracked: BTreeMap<RejectionKey, Tracked>,
     /// The rejections for missing partitions that may yet appear. Beyond [`SERIES_MAX`] they are dropped.
     unconfirmed: Vec<Unconfirmed>,
-    log_limit: LogLimit,
+    /// Refused topics have none, because the authorizer and auto-creation already log them.
+    log_limit: Option<LogLimit>,
     /// Whether the series differ from the published ones.
     is_changed: bool,
 }
@@ -68,6 +73,7 @@ struct Unconfirmed {
     partition: PartitionId,
     sender: Option<(String, IpAddr)>,
     error: ErrorCode,
+    cause: String,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +111,11 @@ impl LogLimit {
 }
 
 impl RecentRejections {
+    /// Returns an empty table that also logs its series.
+    pub(super) fn logged() -> Self {
+        Self { log_limit: Some(LogLimit::default()), ..Self::default() }
+    }
+
     fn add(&mut self, now: Mono, rejection: Rejection<'_>) {
         let Rejection { topic, sender, error, mut cause } = rejection;
         let client_id = sender.map_or("", |(client_id, _)| client_id);
@@ -127,16 +138,65 @@ impl RecentRejections {
         shortened(cause, TEXT_BYTES_MAX).clone_into(&mut tracked.series.cause);
 
         self.is_changed = true;
-        self.log_limit.log(now, &key, tracked);
+        if let Some(log_limit) = &mut self.log_limit {
+            log_limit.log(now, &key, tracked);
+        }
+    }
+
+    /// Keeps a rejection until [`Self::confirm_missing`] checks its partition.
+    fn add_unconfirmed(&mut self, now: Mono, rejection: Rejection<'_>, partition: PartitionId) {
+        let Rejection { topic, sender, error, cause } = rejection;
+        if self.unconfirmed.len() < SERIES_MAX {
+            self.unconfirmed.push(Unconfirmed {
+                at: now,
+                topic: shortened(topic, TEXT_BYTES_MAX).to_owned(),
+                partition,
+                sender: sender
+                    .map(|(id, host)| (shortened(id, CLIENT_ID_CHARS_MAX).to_owned(), host)),
+                error,
+                cause: cause.to_owned(),
+            });
+        }
+    }
+
+    /// Adds the rejections whose partitions have not appeared in time, and returns their number.
+    fn confirm_missing(&mut self, now: Mono, image: &Image) -> u64 {
+        let is_due = |unconfirmed: &mut Unconfirmed| unconfirmed.at.plus_ms(METADATA_LAG_MS) <= now;
+        let due: Vec<_> = self.unconfirmed.extract_if(.., is_due).collect();
+
+        let mut confirmed = 0;
+        for Unconfirmed { topic, partition, sender, error, cause, .. } in due {
+            let known = image.topic_by_id(partition.topic).or_else(|| image.topic(&topic));
+            if known.and_then(|known| known.partition(partition.index)).is_none() {
+                let sender = sender.as_ref().map(|(client_id, host)| (client_id.as_str(), *host));
+                self.add(now, Rejection { topic: &topic, sender, error, cause: &cause });
+                confirmed += 1;
+            }
+        }
+        confirmed
+    }
+
+    fn publish(&mut self, now: Mono, published: &Published<Rejections>) {
+        self.maintain(now);
+        if !self.is_changed {
+            return;
+        }
+
+        let series =
+            self.tracked.iter().map(|(key, tracked)| (key.clone(), tracked.series.clone()));
+        // If a reader holds the lock right now, the next call publishes them.
+        self.is_changed = !published.publish(Arc::new(series.collect()));
     }
 
     /// Writes the postponed log lines, and forgets old series.
     fn maintain(&mut self, now: Mono) {
-        // The series that has waited longest for a line comes first, so that none is starved.
-        let mut by_wait: Vec<_> = self.tracked.iter_mut().collect();
-        by_wait.sort_by_key(|(_, tracked)| tracked.next_line_at);
-        for (key, tracked) in by_wait {
-            self.log_limit.log(now, key, tracked);
+        if let Some(log_limit) = &mut self.log_limit {
+            // The series that has waited longest for a line comes first, so that none is starved.
+            let mut by_wait: Vec<_> = self.tracked.iter_mut().collect();
+            by_wait.sort_by_key(|(_, tracked)| tracked.next_line_at);
+            for (key, tracked) in by_wait {
+                log_limit.log(now, key, tracked);
+            }
         }
 
         let count = self.tracked.len();
@@ -172,51 +232,30 @@ impl Context {
         rejection: Rejection<'_>,
         partition: PartitionId,
     ) {
-        let Rejection { topic, sender, error, .. } = rejection;
-        if self.rejected.unconfirmed.len() < SERIES_MAX {
-            self.rejected.unconfirmed.push(Unconfirmed {
-                at: self.now.mono,
-                topic: shortened(topic, TEXT_BYTES_MAX).to_owned(),
-                partition,
-                sender: sender
-                    .map(|(id, host)| (shortened(id, CLIENT_ID_CHARS_MAX).to_owned(), host)),
-                error,
-            });
-        }
+        let rejection = Rejection { cause: MISSING_PARTITION, ..rejection };
+        self.rejected.add_unconfirmed(self.now.mono, rejection, partition);
     }
 
-    fn confirm_missing_partitions(&mut self) {
-        let now = self.now.mono;
-        let is_due = |unconfirmed: &mut Unconfirmed| unconfirmed.at.plus_ms(METADATA_LAG_MS) <= now;
-        let due: Vec<_> = self.rejected.unconfirmed.extract_if(.., is_due).collect();
-
-        for Unconfirmed { topic, partition, sender, error, .. } in due {
-            let known =
-                self.image.topic_by_id(partition.topic).or_else(|| self.image.topic(&topic));
-            if known.and_then(|known| known.partition(partition.index)).is_none() {
-                let sender = sender.as_ref().map(|(client_id, host)| (client_id.as_str(), *host));
-                self.report_rejection(Rejection {
-                    topic: &topic,
-                    sender,
-                    error,
-                    cause: MISSING_PARTITION,
-                });
-            }
+    /// Counts a topic that a Metadata response refuses. A missing one counts if it stays missing.
+    #[cold]
+    pub(crate) fn report_refused_topic(&mut self, refusal: Rejection<'_>) {
+        if refusal.error == ErrorCode::UnknownTopicOrPartition {
+            let first_partition = PartitionId::new(Uuid::ZERO, 0);
+            self.refused_topics.add_unconfirmed(self.now.mono, refusal, first_partition);
+        } else {
+            self.refused_topics.add(self.now.mono, refusal);
         }
     }
 
     /// Publishes the recent rejections. It is called once in each checkpoint interval.
     pub(crate) fn publish_rejections(&mut self) {
-        self.confirm_missing_partitions();
-        self.rejected.maintain(self.now.mono);
-        if !self.rejected.is_changed {
-            return;
-        }
+        let now = self.now.mono;
+        let confirmed = self.rejected.confirm_missing(now, &self.image);
+        self.counters.produce_rejections.add(confirmed);
+        self.rejected.publish(now, &self.counters.rejected);
 
-        let tracked = self.rejected.tracked.iter();
-        let series = tracked.map(|(key, tracked)| (key.clone(), tracked.series.clone()));
-        // If a reader holds the lock right now, the next call publishes them.
-        self.rejected.is_changed = !self.counters.rejected.publish(Arc::new(series.collect()));
+        self.refused_topics.confirm_missing(now, &self.image);
+        self.refused_topics.publish(now, &self.counters.refused_topics);
     }
 }
 
@@ -235,7 +274,7 @@ mod tests {
 
     #[test]
     fn a_series_is_logged_at_once_then_summarized_and_finally_forgotten() {
-        let mut recent = RecentRejections::default();
+        let mut recent = RecentRejections::logged();
         for at_ms in 0..100 {
             reject(&mut recent, at_ms, "logs");
         }
@@ -251,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_names_is_bounded_and_does_not_hide_a_later_one() {
-        let mut recent = RecentRejections::default();
+        let mut recent = RecentRejections::logged();
         for number in 0..5_000 {
             reject(&mut recent, number, &format!("{number}{}", "é".repeat(1_000)));
         }

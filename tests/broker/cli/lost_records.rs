@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 
+use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use millrace_net::messages::produce::ProduceRequest;
 use serde_json::json;
 
@@ -90,6 +91,54 @@ fn every_final_rejection_names_its_topic_client_and_cause() {
     assert_eq!(broker.metric("millrace_produce_rejections_total"), Some(96.0));
     assert_eq!(broker.findings(""), ["records-rejected"]);
     assert!(broker.log().matches("event=records_rejected").count() <= 2 * expected.len());
+}
+
+#[test]
+fn a_producer_that_cannot_look_up_its_topic_is_reported() {
+    let broker = CliBroker::start_with(&[
+        "--shards=2",
+        "--set=replica.high.watermark.checkpoint.interval.ms=100",
+        "--set=auto.create.topics.enable=false",
+        "--set=authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "--set=allow.everyone.if.no.acl.found=true",
+    ]);
+    broker.query("topic create denied");
+    broker.query("acl allow other --produce denied");
+
+    let mut client = Connection::open_as(broker.listen.parse().unwrap(), "web-17").unwrap();
+    let mut look_up = |name: &str, allow_auto_topic_creation| {
+        let topic = MetadataRequestTopic { name: Some(name.to_owned()), ..Default::default() };
+        let topics = Some(vec![topic]);
+        let request = MetadataRequest { topics, allow_auto_topic_creation, ..Default::default() };
+        assert_ne!(client.request(&request, 12).unwrap().topics[0].error_code, 0, "{name}");
+    };
+
+    // A tool checks whether a topic exists, which loses nothing.
+    look_up("checked", false);
+
+    let expected = [
+        ("denied", "TOPIC_AUTHORIZATION_FAILED", "no ACL"),
+        ("web logs", "INVALID_TOPIC_EXCEPTION", "name is invalid"),
+        ("missing", "UNKNOWN_TOPIC_OR_PARTITION", "does not exist"),
+    ];
+    for (topic, error, cause) in expected {
+        look_up(topic, true);
+        let labels = format!(r#"topic="{topic}",client_id="web-17",error="{error}""#);
+        broker.await_metric(
+            &format!("millrace_topic_refusals_by_client_total{{{labels}}}"),
+            Some(1.0),
+        );
+
+        let has_all = |line: &str| {
+            [topic, "web-17", "127.0.0.1", error, cause].iter().all(|part| line.contains(part))
+        };
+        let findings = broker.run(&["doctor"], b"").stdout;
+        assert!(text(&findings).lines().any(has_all), "{labels}: {}", text(&findings));
+    }
+
+    assert!(broker.findings("").contains(&"topic-refused".to_owned()));
+    assert!(!broker.admin_get("/metrics").1.contains(r#"topic="checked""#));
+    assert_eq!(broker.metric("millrace_produce_rejections_total"), Some(0.0));
 }
 
 #[test]

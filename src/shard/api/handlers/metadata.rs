@@ -30,6 +30,11 @@ const OPERATIONS_OMITTED: i32 = i32::MIN;
 /// The estimated work of authorizing one topic.
 const AUTHORIZATION_NS: usize = 200;
 
+/// Returns whether the client allows auto-creation, which it cannot decline before version 4.
+const fn allows_creation(body: &MetadataRequest, version: i16) -> bool {
+    body.allow_auto_topic_creation || version < 4
+}
+
 impl Handler<'_> {
     /// Responds from the image. Auto-creates missing topics first if that is enabled.
     pub(crate) fn handle_metadata(&mut self, request: &Request) -> Handled {
@@ -51,17 +56,26 @@ impl Handler<'_> {
         }
 
         let missing = self.topics_to_create(to, &body);
-        self.report_uncreated(self.cx.now.mono, &body, to.version);
+        // A client that declines auto-creation may only be checking whether a topic exists.
+        let needs_topics = !topics.is_empty() && allows_creation(&body, to.version);
+        if needs_topics {
+            self.report_uncreated(self.cx.now.mono, &body);
+        }
+
         if missing.is_empty() {
             let response = self.metadata_response(to, &body, &missing);
+            if needs_topics {
+                self.report_refused_topics(to, &response);
+            }
             return self.network.reply_and_share(self.cx, request, &response);
         }
 
         // The new topics have no partitions in this response, whether or not they were created. A
         // client that deletes a topic and then looks it up relies on that.
         self.create_implicitly(to, &Vec::from_iter(missing.clone()), move |handler, to, result| {
-            handler.report_refused(handler.cx.now.mono, missing.iter(), &result);
+            handler.report_failed_creations(handler.cx.now.mono, missing.iter(), &result);
             let response = handler.metadata_response(to, &body, &missing);
+            handler.report_refused_topics(to, &response);
             handler.reply(to, &response);
         });
     }
@@ -83,8 +97,7 @@ impl Handler<'_> {
 
     /// Returns true if this request may auto-create missing topics.
     fn creates_topics(&self, body: &MetadataRequest, version: i16) -> bool {
-        // Before version 4, a client cannot decline auto-creation.
-        (body.allow_auto_topic_creation || version < 4) && self.cx.setup.topics.auto_create_topics
+        allows_creation(body, version) && self.cx.setup.topics.auto_create_topics
     }
 
     fn topics_to_create(&self, to: &ReplyTo, body: &MetadataRequest) -> BTreeSet<String> {

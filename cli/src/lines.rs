@@ -16,6 +16,7 @@ use std::time::Duration;
 use millrace_uring::sys::{block_stop_signals, wait_stop_signal};
 
 use super::error::CliError;
+use super::output::warn;
 
 /// Each read requests this many bytes.
 const READ_BYTES: usize = 256 << 10;
@@ -25,6 +26,8 @@ const BLOCKS_MAX: usize = 2;
 const LINE_BYTES_MAX: usize = 100 << 20;
 /// After a signal, the caller waits this long for lines that have already been read.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
+/// A process that still runs this long after a signal says why.
+const STOP_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// The result of waiting for input.
 #[derive(Debug)]
@@ -144,6 +147,13 @@ fn on_signals(shared: &Shared, wake: &SyncSender<Event>, on_abort: impl Fn()) {
     shared.is_stopping.store(true, Ordering::Release);
     // If the channel is full, the receiver is not blocked and needs no wake-up.
     let _ = wake.try_send(Event::Signal);
+
+    // The process usually ends before this. Without a thread, only the notice is missing.
+    let _ = thread::Builder::new().spawn(|| {
+        thread::sleep(STOP_NOTICE_DELAY);
+        warn("waiting until the lines that were read are acknowledged; a second signal ends the wait");
+    });
+
     if let Ok(signal) = wait_stop_signal() {
         on_abort();
         // Shells report this status for a process that the signal has killed.

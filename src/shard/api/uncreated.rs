@@ -7,8 +7,10 @@ use millrace_replication::controller::{RefusalKind, check_topic_name};
 use tracing::info;
 
 use crate::logging::target;
+use crate::metrics::slowest::CLIENT_ID_CHARS_MAX;
 use crate::shard::api::Handler;
 use crate::shard::context::AdminResponse;
+use crate::shard::network::ReplyTo;
 
 /// The minimum interval between log lines on one shard, in ms. Clients retry continually.
 const REPORT_MS: u64 = 60_000;
@@ -42,7 +44,7 @@ impl Uncreated {
 
 impl Handler<'_> {
     /// Logs a topic of a Metadata request for which auto-creation is not attempted.
-    pub(super) fn report_uncreated(&mut self, now: Mono, body: &MetadataRequest) {
+    pub(super) fn report_uncreated(&mut self, to: &ReplyTo, body: &MetadataRequest) {
         let is_off = !self.cx.setup.topics.auto_create_topics;
         let mut names = body.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
         let refused = names.find_map(|name| {
@@ -55,17 +57,14 @@ impl Handler<'_> {
         });
 
         if let Some((name, reason)) = refused {
-            let line = self.api.uncreated.line(now, name, &reason);
-            if let Some(line) = line {
-                info!(target: target::REQUESTS, "{line}");
-            }
+            self.log_uncreated(to, name, &reason);
         }
     }
 
     /// Logs the topics that the controller refused to create. `names` must be in request order.
     pub(super) fn report_failed_creations<'a>(
         &mut self,
-        now: Mono,
+        to: &ReplyTo,
         names: impl Iterator<Item = &'a String>,
         response: &AdminResponse,
     ) {
@@ -76,12 +75,23 @@ impl Handler<'_> {
                 .as_ref()
                 .err()
                 .filter(|refusal| refusal.kind != RefusalKind::TopicAlreadyExists);
-            if let Some(refusal) = refusal
-                && let Some(line) = self.api.uncreated.line(now, name, &refusal.message)
-            {
-                info!(target: target::REQUESTS, "{line}");
+            if let Some(refusal) = refusal {
+                self.log_uncreated(to, name, &refusal.message);
             }
         }
+    }
+
+    fn log_uncreated(&mut self, to: &ReplyTo, name: &str, reason: &str) {
+        let Some(line) = self.api.uncreated.line(self.cx.now.mono, name, reason) else { return };
+
+        // The client may have disconnected while the controller decided.
+        let client = self.network.client(to.client);
+        let host = client.map(|client| tracing::field::display(client.peer.ip().to_canonical()));
+        let client_id = client.map(|client| {
+            let id = client.client_id().unwrap_or_default();
+            &id[..id.floor_char_boundary(CLIENT_ID_CHARS_MAX)]
+        });
+        info!(target: target::REQUESTS, client_id, host, "{line}");
     }
 }
 

@@ -136,6 +136,9 @@ fn a_producer_that_cannot_look_up_its_topic_is_reported() {
         assert!(text(&findings).lines().any(has_all), "{labels}: {}", text(&findings));
     }
 
+    let names_client = |line: &str| line.contains("was not created") && line.contains("web-17");
+    wait_until("the client is logged", || broker.log().lines().any(names_client));
+
     assert!(broker.findings("").contains(&"topic-refused".to_owned()));
     assert!(!broker.admin_get("/metrics").1.contains(r#"topic="checked""#));
     assert_eq!(broker.metric("millrace_produce_rejections_total"), Some(0.0));

@@ -59,7 +59,7 @@ impl Handler<'_> {
         // A client that declines auto-creation may only be checking whether a topic exists.
         let needs_topics = !topics.is_empty() && allows_creation(&body, to.version);
         if needs_topics {
-            self.report_uncreated(self.cx.now.mono, &body);
+            self.report_uncreated(to, &body);
         }
 
         if missing.is_empty() {
@@ -73,7 +73,7 @@ impl Handler<'_> {
         // The new topics have no partitions in this response, whether or not they were created. A
         // client that deletes a topic and then looks it up relies on that.
         self.create_implicitly(to, &Vec::from_iter(missing.clone()), move |handler, to, result| {
-            handler.report_failed_creations(handler.cx.now.mono, missing.iter(), &result);
+            handler.report_failed_creations(to, missing.iter(), &result);
             let response = handler.metadata_response(to, &body, &missing);
             handler.report_refused_topics(to, &response);
             handler.reply(to, &response);

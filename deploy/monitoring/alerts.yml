@@ -177,6 +177,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses topic {{ $labels.topic }} to client {{ $labels.client_id }}: {{ $labels.error }}"
           description: "A producer may have dropped its records. Run `millrace doctor` for its address and the cause."
+      - alert: MillraceLoginsFailing
+        expr: increase(millrace_logins_failed_total[10m]) >= 10
+        labels: { severity: warning }
+        annotations:
+          summary: "Clients repeatedly fail to log in to {{ $labels.instance }}"
+          description: "A producer drops its records after a timeout. Run `millrace doctor` for the client, its address and the cause."
       - alert: MillraceShortOfDescriptors
         expr: increase(millrace_exhausted_total[10m]) > 0
         labels: { severity: warning }

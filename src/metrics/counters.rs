@@ -141,6 +141,8 @@ macro_rules! counters {
             pub(crate) rejected: Published<Rejections>,
             /// The topics that Metadata responses have recently refused.
             pub(crate) refused_topics: Published<Rejections>,
+            /// The recent failed logins.
+            pub(crate) failed_logins: Published<Rejections>,
             /// The clients from which a request was arriving at the latest sample.
             pub(crate) receiving_from: Published<Vec<SocketAddr>>,
             /// The replicas that fail a check.
@@ -178,6 +180,7 @@ macro_rules! counters {
                     group_members: Published::default(),
                     rejected: Published::default(),
                     refused_topics: Published::default(),
+                    failed_logins: Published::default(),
                     receiving_from: Published::default(),
                     replica_faults: Published::default(),
                     dir_moves: Published::default(),

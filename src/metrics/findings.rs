@@ -127,6 +127,7 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
     for (kind, check) in [
         (RejectionKind::Batch, Check::RecordsRejected),
         (RejectionKind::Topic, Check::TopicRefused),
+        (RejectionKind::Login, Check::LoginsFailing),
     ] {
         for summary in rejected::summaries(shards, kind) {
             let check = check.name().to_owned();

@@ -1,4 +1,4 @@
-//! The batches that were rejected for good and the topics that were refused, by topic, client and error.
+//! The batches that were rejected for good, refused topics and failed logins, by topic, client and error.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,14 +10,17 @@ use crate::metrics::counters::Counters;
 
 /// A node has at most this many findings of rejections, and one for all others.
 const FINDINGS_MAX: usize = 20;
+/// Fewer failed logins of a client may be typing errors. A shipper retries without end.
+const FAILED_LOGINS_MIN: u64 = 5;
 
 /// What was rejected.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RejectionKind {
     /// A batch of a Produce request.
     Batch,
     /// A topic of a Metadata request.
     Topic,
+    Login,
 }
 
 /// What a series of rejections has in common. All fields are empty for those beyond a shard's limit.
@@ -50,6 +53,7 @@ pub(crate) fn of_node(shards: &[&Counters], kind: RejectionKind) -> Rejections {
         let published = match kind {
             RejectionKind::Batch => &shard.rejected,
             RejectionKind::Topic => &shard.refused_topics,
+            RejectionKind::Login => &shard.failed_logins,
         };
         for (key, series) in published.read().iter() {
             let sum = combined.entry(key.clone()).or_default();
@@ -66,6 +70,10 @@ pub(crate) fn of_node(shards: &[&Counters], kind: RejectionKind) -> Rejections {
 /// Returns a summary of each series, beginning with the longest.
 pub(super) fn summaries(shards: &[&Counters], kind: RejectionKind) -> Vec<String> {
     let mut rejected = of_node(shards, kind);
+    if kind == RejectionKind::Login {
+        rejected.retain(|_, series| series.count >= FAILED_LOGINS_MIN);
+    }
+
     let unnamed = rejected.remove(&RejectionKey::default());
     let mut ranked: Vec<_> = rejected.into_iter().collect();
     ranked.sort_by_key(|(_, series)| Reverse(series.count));
@@ -76,6 +84,7 @@ pub(super) fn summaries(shards: &[&Counters], kind: RejectionKind) -> Vec<String
     let subject = match kind {
         RejectionKind::Batch => "rejected batches",
         RejectionKind::Topic => "refused metadata requests",
+        RejectionKind::Login => "failed logins",
     };
     let named = ranked.iter().take(FINDINGS_MAX).map(|(key, series)| {
         let RejectionKey { topic, client_id, error } = key;

@@ -147,6 +147,7 @@ pub(crate) struct Context {
     pub received: received::Received,
     rejected: rejected::RecentRejections,
     refused_topics: rejected::RecentRejections,
+    failed_logins: rejected::RecentRejections,
     pub phase: Phase,
     /// Empty until startup has read or created the id.
     pub cluster_id: Arc<str>,
@@ -201,6 +202,7 @@ impl Context {
             received: received::Received::default(),
             rejected: rejected::RecentRejections::logged(),
             refused_topics: rejected::RecentRejections::default(),
+            failed_logins: rejected::RecentRejections::default(),
             phase: Phase::Created,
             cluster_id: Arc::from(""),
             metadata_epoch: LeaderEpoch(METADATA_LEADER_EPOCH),

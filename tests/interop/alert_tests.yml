@@ -361,6 +361,19 @@ tests:
               description: "A producer may have dropped its records. Run `millrace doctor` for its address and the cause."
   - interval: 1m
     input_series:
+      - { series: 'millrace_logins_failed_total{job="a",instance="n1"}', values: '0 2x3 30x15' }
+    alert_rule_test:
+      - { alertname: MillraceLoginsFailing, eval_time: 4m, exp_alerts: [] }
+      - { alertname: MillraceLoginsFailing, eval_time: 16m, exp_alerts: [] }
+      - alertname: MillraceLoginsFailing
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: a, instance: n1 }
+            exp_annotations:
+              summary: "Clients repeatedly fail to log in to n1"
+              description: "A producer drops its records after a timeout. Run `millrace doctor` for the client, its address and the cause."
+  - interval: 1m
+    input_series:
       - { series: 'millrace_exhausted_total{job="a",instance="n1"}', values: '3x4 4x15' }
     alert_rule_test:
       - { alertname: MillraceShortOfDescriptors, eval_time: 4m, exp_alerts: [] }

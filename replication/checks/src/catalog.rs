@@ -198,8 +198,8 @@ checks! {
          the topic's min.insync.replicas.";
     UnderReplicated "under-replicated" Error Cluster,
         "Replicas are out of sync.",
-        "Start their brokers, or wait for them to catch up with `millrace doctor --wait 600`. If \
-         they do not, check their disks, their network and the replication throttles.";
+        "Start any broker that is down, and wait with `millrace doctor --wait 600`. If the replicas \
+         do not catch up, check their disks, their network and the replication throttles.";
     MoveBlocked "move-blocked" Error Cluster,
         "A move cannot end, because a new replica's broker is down.",
         "Start the broker, or run `millrace partition cancel TOPIC:P`.";
@@ -234,6 +234,9 @@ checks! {
         "Clients were refused a topic in the last 15 minutes. A producer may then drop its records \
          without sending them.",
         "Add the missing ACL, create the topic, or correct its name in the client.";
+    LoginsFailing "logins-failing" Warning Node,
+        "Clients have repeatedly failed to log in, and a producer drops its records after a timeout.",
+        "Correct the named client's credentials and mechanism, or create its user.";
     GroupOvertaken "group-overtaken" Warning Cluster,
         "Records were deleted before a group had read them.",
         "Start or speed up its consumers, or raise the topic's retention.ms or retention.bytes. \

@@ -1,4 +1,4 @@
-//! Tracks the produced batches that are rejected for good and the topics that clients are refused, in
+//! Tracks the produced batches that are rejected for good, refused topics and failed logins, in
 //! bounded memory and log volume.
 //!
 //! Clients choose the names, so their number and length are limited. Only a rejection costs anything.
@@ -34,7 +34,7 @@ const TEXT_BYTES_MAX: usize = 400;
 /// The cause of a rejection for an unknown topic or partition.
 pub(crate) const MISSING_PARTITION: &str = "the topic or the partition does not exist";
 
-/// A batch, an unreadable request or the lookup of a topic that was rejected.
+/// A batch, an unreadable request, the lookup of a topic or a login that was rejected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rejection<'a> {
     /// The topic, or an empty string if it is unknown.
@@ -59,7 +59,7 @@ pub(super) struct RecentRejections {
     tracked: BTreeMap<RejectionKey, Tracked>,
     /// The rejections for missing partitions that may yet appear. Beyond [`SERIES_MAX`] they are dropped.
     unconfirmed: Vec<Unconfirmed>,
-    /// Refused topics have none, because the authorizer and auto-creation already log them.
+    /// Refused topics and failed logins have none, because they are logged where they occur.
     log_limit: Option<LogLimit>,
     /// Whether the series differ from the published ones.
     is_changed: bool,
@@ -247,6 +247,12 @@ impl Context {
         }
     }
 
+    /// Counts a failed login by its client.
+    #[cold]
+    pub(crate) fn report_failed_login(&mut self, failure: Rejection<'_>) {
+        self.failed_logins.add(self.now.mono, failure);
+    }
+
     /// Publishes the recent rejections. It is called once in each checkpoint interval.
     pub(crate) fn publish_rejections(&mut self) {
         let now = self.now.mono;
@@ -256,6 +262,7 @@ impl Context {
 
         self.refused_topics.confirm_missing(now, &self.image);
         self.refused_topics.publish(now, &self.counters.refused_topics);
+        self.failed_logins.publish(now, &self.counters.failed_logins);
     }
 }
 

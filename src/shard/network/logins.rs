@@ -22,7 +22,7 @@ use tracing::{debug, warn};
 use crate::config::{BearerConfig, ListenerSecurity, SaslConfig, topic_config};
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::Context;
+use crate::shard::context::{Context, Rejection};
 use crate::shard::network::audit::AuditKind;
 use crate::shard::network::login::{Exchange, FrameAction, Handshake};
 use crate::shard::network::reply::ReplyTo;
@@ -507,6 +507,17 @@ impl Network {
         cx.counters.logins_failed.add(1);
 
         let Some(client) = self.clients.get(key) else { return };
+        // A connection without a client id, such as a port scan, has not spoken the protocol. The
+        // user's name goes only to the log, because it may be a misplaced password.
+        if let Some(client_id) = client.client_id() {
+            cx.report_failed_login(Rejection {
+                topic: "",
+                sender: Some((client_id, client.peer.ip())),
+                error: ErrorCode::SaslAuthenticationFailed,
+                cause: reason,
+            });
+        }
+
         let listener = &cx.setup.listeners[usize::from(client.listener)].name;
         if let Some(omitted) = self.audit.admit(now, AuditKind::Refusal) {
             warn!(

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use super::broker::{CliBroker, run, spawn, text};
-use crate::support::wait_until;
+use crate::support::{Connection, wait_until};
 
 /// The broker of docs/SECURITY.md, section "Authentication with SASL", on a port of its own.
 fn start_with_sasl() -> CliBroker {
@@ -22,6 +22,35 @@ fn start_with_sasl() -> CliBroker {
         "--set",
         "super.users=User:admin",
     ])
+}
+
+#[test]
+fn doctor_names_a_client_that_repeatedly_fails_to_log_in() {
+    let broker = start_with_sasl();
+    for (client_id, attempts) in [("typist", 4), ("web-17", 5)] {
+        for _ in 0..attempts {
+            let mut client =
+                Connection::open_as(broker.listen.parse().unwrap(), client_id).unwrap();
+            let response = client.log_in("PLAIN", "secret-name", "wrong");
+            assert!(!response.is_ok_and(|response| response.error_code == 0));
+        }
+    }
+
+    let doctor = [
+        "doctor",
+        "--property=security.protocol=SASL_PLAINTEXT",
+        "--property=sasl.mechanism=PLAIN",
+        "--property=sasl.username=admin",
+        "--property=sasl.password=change me",
+    ];
+    wait_until("the warning appears", || broker.ok(&doctor, b"").contains("[logins-failing]"));
+
+    let findings = broker.ok(&doctor, b"");
+    assert!(
+        findings.contains(r#"failed logins (5) from client "web-17" at 127.0.0.1"#),
+        "{findings}"
+    );
+    assert!(!findings.contains("typist") && !findings.contains("secret-name"), "{findings}");
 }
 
 #[test]

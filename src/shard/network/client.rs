@@ -249,6 +249,11 @@ impl Client {
         self.waiting.front().map(|(_, frame)| frame)
     }
 
+    /// Returns whether a request that has yet to start is larger than `bytes`.
+    pub(super) fn has_unstarted_above(&self, bytes: usize) -> bool {
+        self.waiting.iter().any(|(_, frame)| frame.len() > bytes)
+    }
+
     /// Returns whether a Produce request has yet to start, and no parked request is in its way.
     pub(super) fn has_unstarted_produce(&self) -> bool {
         !matches!(self.busy, Busy::Exclusive(_))

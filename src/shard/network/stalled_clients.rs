@@ -3,15 +3,19 @@
 //! Progress is measured in checks and not in time, so that a pause of the broker itself is not
 //! held against its clients.
 
+use millrace_io::budget::Budget;
 use millrace_io::slab::Key;
 use tracing::warn;
 
 use crate::logging::target;
 use crate::shard::context::Context;
 use crate::shard::network::audit::AuditKind;
+use crate::shard::network::client::Client;
 use crate::shard::network::{Network, Timer};
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
+/// A connection receives a frame of up to this size without a reservation.
+const UNRESERVED_BYTES_MAX: usize = 16 << 10;
 
 impl Network {
     /// Starts the checks. They continue while a connection holds memory or waits for it.
@@ -53,7 +57,9 @@ impl Network {
             && reservation.budget().has_waiters()
         {
             "sends a request too slowly"
-        } else if client.unsent.is_large() && client.unsent.check(client.connection.unsent_bytes())
+        } else if client.unsent.is_large()
+            && client.unsent.check(client.connection.unsent_bytes())
+            && (client.unsent.is_budget_exhausted() || holds_needed_request_memory(cx, client))
         {
             "does not read its responses"
         } else {
@@ -71,4 +77,11 @@ impl Network {
         }
         self.close_client(cx, key);
     }
+}
+
+/// Returns whether a connection has large requests queued while others wait for request memory.
+/// These requests keep their reservations, and cannot start until the client reads its responses.
+fn holds_needed_request_memory(cx: &Context, client: &Client) -> bool {
+    cx.setup.shared.memory.requests.all().into_iter().any(Budget::has_waiters)
+        && client.has_unstarted_above(UNRESERVED_BYTES_MAX)
 }

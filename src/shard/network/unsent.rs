@@ -22,7 +22,7 @@ use crate::shard::network::client::UNSENT_BYTES_MAX;
 use crate::shard::network::reply::{ReplyTo, Request};
 use crate::shard::network::scheduler::{RESPONSE_NS_PER_BYTE, is_administrative};
 
-/// While the budget is exhausted, a client must read its responses within this many checks, which
+/// While others need its memory, a client must read its responses within this many checks, which
 /// are a second apart, and one more for each [`BYTES_PER_CHECK`].
 const CHECKS_MIN: usize = 5;
 const CHECKS_MAX: usize = 30;
@@ -69,13 +69,15 @@ impl Unsent {
         self.reservation.is_some()
     }
 
-    /// Counts one check of large responses, and returns whether the client is overdue while its
-    /// budget is exhausted.
+    /// Counts one check of large responses, and returns whether the client is overdue.
     pub(super) fn check(&mut self, unsent_bytes: usize) -> bool {
         self.checks += 1;
-        let budget = self.reservation.as_ref().map(Reservation::budget);
         self.checks > (CHECKS_MIN + unsent_bytes / BYTES_PER_CHECK).min(CHECKS_MAX)
-            && budget.is_some_and(|budget| budget.used() >= budget.limit())
+    }
+
+    pub(super) fn is_budget_exhausted(&self) -> bool {
+        let budget = self.reservation.as_ref().map(Reservation::budget);
+        budget.is_some_and(|budget| budget.used() >= budget.limit())
     }
 }
 

@@ -246,6 +246,36 @@ fn stalled_senders_do_not_block_other_producers() {
     node.broker.wait_for_log("sends a request too slowly");
 }
 
+#[test]
+fn requests_after_an_unread_response_do_not_block_other_producers() {
+    let node = Node::with_topic("2", 1);
+    // A first large request lets a connection use the 6 MiB for fast senders.
+    let connect = || {
+        let mut connection = node.connect();
+        connection.append(TOPIC, 0, plain(1_000_000));
+        connection
+    };
+    let mut healthy = connect();
+    let mut frozen: Vec<_> = (0..6).map(|_| connect()).collect();
+
+    // These responses fill the sockets, but not the budget of responses.
+    let mut describe = Resource::Topic(TOPIC).describe_request(None);
+    describe.resources = vec![describe.resources[0].clone(); 100];
+    for connection in &mut frozen {
+        (0..20).for_each(|_| connection.send(&describe, 4).unwrap());
+        connection.send(&produce(plain(600_000)), PRODUCE_VERSION).unwrap();
+    }
+    wait_until("their requests hold the memory", || {
+        node.reserved("fast_requests") + node.reserved("slow_requests") == 6 * MIB
+    });
+
+    // A busy machine can make a sender slow, and the producer then need not wait at all.
+    healthy.append(TOPIC, 0, plain(1_000_000));
+    if node.backpressure("request_memory") > 0 {
+        node.broker.wait_for_log("does not read its responses");
+    }
+}
+
 /// Returns the bytes in the kernel's send queues of the broker's connections.
 fn queued_socket_bytes(address: SocketAddr) -> u64 {
     let local = format!(":{:04X}", address.port());

@@ -475,7 +475,11 @@ impl Producer {
         let is_corrupt = queue.batches.get(position).is_some_and(|batch| batch.is_corrupt);
         let reports_acceptance =
             !matches!(self.skipped_crc, SkippedCrc::Planted { reports_acceptance: false, .. });
-        let is_deleted = match outcome_of(error) {
+        let may_have_panicked =
+            error == ErrorCode::UnknownServerError && world.faults().worker_panic > 0;
+        let outcome = if may_have_panicked { Outcome::Retry } else { outcome_of(error) };
+
+        let is_deleted = match outcome {
             // The batch may have gone to a new topic of the same name.
             Outcome::Accepted | Outcome::OutOfOrder
                 if oracle.topics[queue.tp.topic].is_being_deleted =>

@@ -42,7 +42,7 @@ const PREFIX_BYTES: usize = 4;
 
 /// A partial frame larger than this gets its own buffer, and following frames are received without
 /// a copy. For smaller frames, copying from the pool is cheaper than a receive operation.
-const BULK_BYTES_MIN: usize = 16 * 1024;
+pub const BULK_BYTES_MIN: usize = 16 * 1024;
 
 /// A frame larger than this gets memory in steps as data arrives, so a peer cannot claim memory
 /// without sending data. Ordinary batches (`max.message.bytes` is 1 MiB) fit in one step.

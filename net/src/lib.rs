@@ -36,6 +36,6 @@ pub mod subscription;
 pub mod throttle;
 
 pub use api_key::ApiKey;
-pub use connection::{Connection, FrameError, ReplySlot};
+pub use connection::{BULK_BYTES_MIN, Connection, FrameError, ReplySlot};
 pub use error_code::ErrorCode;
 pub use message::{Message, Request};

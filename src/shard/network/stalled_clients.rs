@@ -5,6 +5,7 @@
 
 use millrace_io::budget::Budget;
 use millrace_io::slab::Key;
+use millrace_net::BULK_BYTES_MIN;
 use tracing::warn;
 
 use crate::logging::target;
@@ -14,8 +15,6 @@ use crate::shard::network::client::Client;
 use crate::shard::network::{Network, Timer};
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
-/// A connection receives a frame of up to this size without a reservation.
-const UNRESERVED_BYTES_MAX: usize = 16 << 10;
 
 impl Network {
     /// Starts the checks. They continue while a connection holds memory or waits for it.
@@ -83,5 +82,5 @@ impl Network {
 /// These requests keep their reservations, and cannot start until the client reads its responses.
 fn holds_needed_request_memory(cx: &Context, client: &Client) -> bool {
     cx.setup.shared.memory.requests.all().into_iter().any(Budget::has_waiters)
-        && client.has_unstarted_above(UNRESERVED_BYTES_MAX)
+        && client.has_unstarted_above(BULK_BYTES_MIN)
 }

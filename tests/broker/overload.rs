@@ -276,6 +276,35 @@ fn requests_after_an_unread_response_do_not_block_other_producers() {
     }
 }
 
+#[test]
+fn requests_after_a_long_poll_do_not_block_other_producers() {
+    let node = Node::with_topic("2", 2);
+    let connect = || {
+        let mut connection = node.connect();
+        connection.append(TOPIC, 0, plain(1_000_000));
+        connection
+    };
+    let mut healthy = connect();
+    let mut polling: Vec<_> = (0..20).map(|_| connect()).collect();
+
+    // Together, these requests need more than all request memory.
+    for connection in &mut polling {
+        connection.send(&fetch_request(TOPIC, &[1], 0, i32::MAX), FETCH_VERSION).unwrap();
+    }
+    std::thread::scope(|scope| {
+        for connection in &mut polling {
+            scope.spawn(|| connection.send(&produce(plain(600_000)), PRODUCE_VERSION).unwrap());
+        }
+        for _ in 0..20 {
+            healthy.append(TOPIC, 0, plain(1_000_000));
+        }
+        // This record ends the polls.
+        healthy.append(TOPIC, 1, plain(1));
+    });
+
+    wait_until("the requests that waited are stored", || node.high_watermark() == 61);
+}
+
 /// Returns the bytes in the kernel's send queues of the broker's connections.
 fn queued_socket_bytes(address: SocketAddr) -> u64 {
     let local = format!(":{:04X}", address.port());

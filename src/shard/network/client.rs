@@ -11,7 +11,7 @@ use bytes::Bytes;
 use millrace_io::budget::Reservation;
 use millrace_io::slab::Key;
 use millrace_io::{Mono, Op, SocketId};
-use millrace_net::Connection;
+use millrace_net::{ApiKey, Connection};
 use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Channel;
 
@@ -76,6 +76,8 @@ pub(crate) struct Client {
     /// The time of the last receive or send.
     pub last_active: Mono,
     pub(super) busy: Busy,
+    /// Whether the latest request that ran alone is a long poll.
+    is_latest_long_poll: bool,
     /// Whether the peer is another node of the cluster. See `node_traffic.rs`.
     pub is_node: bool,
     /// Whether the connection is in a queue of the scheduler.
@@ -142,6 +144,7 @@ impl Client {
             login: None,
             last_active: now,
             busy: Busy::Idle,
+            is_latest_long_poll: false,
             is_node: false,
             is_deferred: false,
             was_expensive: false,
@@ -254,6 +257,12 @@ impl Client {
         self.waiting.iter().any(|(_, frame)| frame.len() > bytes)
     }
 
+    /// Returns whether a long poll is running or queued, so that later requests wait for it.
+    pub(super) fn has_long_poll(&self) -> bool {
+        let is_running = matches!(self.busy, Busy::Exclusive(_)) && self.is_latest_long_poll;
+        is_running || self.waiting.iter().any(|(_, frame)| is_long_poll(frame))
+    }
+
     /// Returns whether a Produce request has yet to start, and no parked request is in its way.
     pub(super) fn has_unstarted_produce(&self) -> bool {
         !matches!(self.busy, Busy::Exclusive(_))
@@ -300,7 +309,10 @@ impl Client {
         self.busy = match self.busy {
             Busy::Produce(count) if overlaps => Busy::Produce(count + 1),
             Busy::Idle if overlaps => Busy::Produce(1),
-            Busy::Idle => Busy::Exclusive(None),
+            Busy::Idle => {
+                self.is_latest_long_poll = is_long_poll(frame);
+                Busy::Exclusive(None)
+            }
             Busy::Produce(_) | Busy::Exclusive(_) => return None,
         };
 
@@ -362,6 +374,17 @@ impl Client {
 /// later batches must not overtake it.
 fn runs_concurrently(frame: &[u8]) -> bool {
     frame.starts_with(&[0, 0]) && !is_transactional(frame).unwrap_or(false)
+}
+
+/// Returns whether a request may wait for other clients, for as long as its sender chooses.
+fn is_long_poll(frame: &[u8]) -> bool {
+    const APIS: [i16; 4] = [
+        ApiKey::Fetch.code(),
+        ApiKey::ShareFetch.code(),
+        ApiKey::JoinGroup.code(),
+        ApiKey::SyncGroup.code(),
+    ];
+    frame.first_chunk().is_some_and(|key| APIS.contains(&i16::from_be_bytes(*key)))
 }
 
 /// Returns whether a Produce request has a transactional id, or `None` if it is too short. That is

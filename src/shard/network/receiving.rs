@@ -9,7 +9,7 @@
 //!   (`receiving/window.rs`).
 //! - A large frame is received only into reserved memory, which grows as the frame arrives unless
 //!   its sender is fast. The reservation ends when the records are written, so it never waits for
-//!   replication.
+//!   replication. A frame that follows a long poll stays in the socket until the poll ends.
 
 mod window;
 
@@ -231,6 +231,10 @@ impl Network {
     fn admit_frame(&mut self, cx: &mut Context, key: Key, bytes: usize) -> bool {
         self.watch_for_stalls(cx);
         let Some(client) = self.clients.get_mut(key) else { return false };
+        // The request could not start, and would keep its memory from other clients meanwhile.
+        if !client.is_node && client.has_long_poll() {
+            return false;
+        }
         let sender = &mut client.sender;
 
         // Another node needs no reservation, so it never waits.

@@ -148,6 +148,7 @@ pub(crate) struct Context {
     rejected: rejected::RecentRejections,
     refused_topics: rejected::RecentRejections,
     failed_logins: rejected::RecentRejections,
+    pub deleted_topics: rejected::DeletedTopics,
     pub phase: Phase,
     /// Empty until startup has read or created the id.
     pub cluster_id: Arc<str>,
@@ -203,6 +204,7 @@ impl Context {
             rejected: rejected::RecentRejections::logged(),
             refused_topics: rejected::RecentRejections::default(),
             failed_logins: rejected::RecentRejections::default(),
+            deleted_topics: rejected::DeletedTopics::default(),
             phase: Phase::Created,
             cluster_id: Arc::from(""),
             metadata_epoch: LeaderEpoch(METADATA_LEADER_EPOCH),

@@ -3,13 +3,13 @@
 //!
 //! Clients choose the names, so their number and length are limited. Only a rejection costs anything.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use millrace_io::Mono;
 use millrace_net::ErrorCode;
-use millrace_replication::Image;
+use millrace_replication::{Image, ImageDelta};
 use millrace_wire::Uuid;
 use tracing::warn;
 
@@ -166,7 +166,12 @@ impl RecentRejections {
 
         let mut confirmed = 0;
         for Unconfirmed { topic, partition, sender, error, cause, .. } in due {
-            let known = image.topic_by_id(partition.topic).or_else(|| image.topic(&topic));
+            // A new topic with the name of a deleted one does not accept the old id.
+            let known = if partition.topic.is_zero() {
+                image.topic(&topic)
+            } else {
+                image.topic_by_id(partition.topic)
+            };
             if known.and_then(|known| known.partition(partition.index)).is_none() {
                 let sender = sender.as_ref().map(|(client_id, host)| (client_id.as_str(), *host));
                 self.add(now, Rejection { topic: &topic, sender, error, cause: &cause });
@@ -209,6 +214,25 @@ impl RecentRejections {
             self.tracked.extend(by_age.into_iter().skip(SERIES_MAX / 2));
         }
         self.is_changed |= self.tracked.len() != count;
+    }
+}
+
+/// The names of the latest [`SERIES_MAX`] deleted topics, because producers send only their ids.
+#[derive(Debug, Default)]
+pub(crate) struct DeletedTopics(VecDeque<(Uuid, Arc<str>)>);
+
+impl DeletedTopics {
+    pub(crate) fn apply(&mut self, delta: &ImageDelta) {
+        for topic in &delta.deleted_topics {
+            self.0.truncate(SERIES_MAX - 1);
+            self.0.push_front((topic.id, Arc::clone(&topic.name)));
+        }
+    }
+
+    /// Returns the name that a topic had, or else its id as text.
+    pub(crate) fn name_of(&self, id: Uuid) -> String {
+        let deleted = self.0.iter().find(|(deleted_id, _)| *deleted_id == id);
+        deleted.map_or_else(|| id.to_string(), |(_, name)| name.to_string())
     }
 }
 

@@ -70,6 +70,7 @@ impl Supervisor<'_> {
         self.cx.set_image(image);
         self.cx.owners.apply(delta, BrokerId(self.cx.setup.node_id));
         self.cx.topics.invalidate(delta);
+        self.cx.deleted_topics.apply(delta);
         self.cx.access_version += u64::from(delta.security_changed || delta.brokers_changed);
 
         if delta.brokers_changed {

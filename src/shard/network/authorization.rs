@@ -24,6 +24,7 @@ use millrace_transactions::TxnRequest;
 use tracing::{debug, info};
 
 use crate::logging::target;
+use crate::metrics::slowest::CLIENT_ID_CHARS_MAX;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::audit::AuditKind;
@@ -40,7 +41,13 @@ const DENIALS_MAX: usize = 4;
 pub(crate) struct Authorization {
     authorizer: Authorizer,
     /// The denials of the current request, for the audit log.
-    denied: RefCell<Vec<String>>,
+    denied: RefCell<Vec<Denial>>,
+}
+
+#[derive(Debug)]
+struct Denial {
+    line: String,
+    client_id: Option<String>,
 }
 
 impl Authorization {
@@ -128,13 +135,16 @@ impl Network {
             let mut denied = authorization.denied.borrow_mut();
             if denied.len() < DENIALS_MAX {
                 let Resource { kind, name } = resource;
-                denied.push(format!(
+                let line = format!(
                     "{} is denied {} on {} {name:?} from {}",
                     client.principal,
                     operation.name(),
                     kind.name(),
                     client.peer.ip()
-                ));
+                );
+                let client_id =
+                    client.client_id().map(|id| id.chars().take(CLIENT_ID_CHARS_MAX).collect());
+                denied.push(Denial { line, client_id });
             }
         }
 
@@ -260,9 +270,9 @@ impl Network {
     pub(crate) fn report_denied(&mut self, now: Mono, api: ApiKey) {
         let Some(authorization) = &self.authorization else { return };
 
-        for line in authorization.denied.take() {
+        for Denial { line, client_id } in authorization.denied.take() {
             if let Some(omitted) = self.audit.admit(now, AuditKind::Refusal) {
-                info!(target: target::AUTHORIZER, ?api, omitted, "{line}");
+                info!(target: target::AUTHORIZER, ?api, client_id, omitted, "{line}");
             }
         }
     }

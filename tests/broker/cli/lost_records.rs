@@ -94,6 +94,25 @@ fn every_final_rejection_names_its_topic_client_and_cause() {
 }
 
 #[test]
+fn a_rejection_for_the_id_of_a_deleted_topic_has_its_name() {
+    let broker = start();
+    let mut client = Connection::open_as(broker.listen.parse().unwrap(), "web-17").unwrap();
+    client.create_topic("gone", 1, &[]);
+    let all_topics = MetadataRequest { topics: None, ..Default::default() };
+    let topics = client.request(&all_topics, 12).unwrap().topics;
+    let topic = topics.iter().find(|topic| topic.name.as_deref() == Some("gone")).unwrap();
+    client.delete_topic("gone");
+
+    let mut request = produce_request("", 0, single_record(now_ms(), None, Some(b"line")));
+    request.topic_data[0].topic_id = topic.topic_id;
+    client.request(&request, 13).unwrap();
+
+    let labels = r#"topic="gone",client_id="web-17",error="UNKNOWN_TOPIC_ID""#;
+    let series = format!("millrace_produce_rejections_by_client_total{{{labels}}}");
+    broker.await_metric(&series, Some(1.0));
+}
+
+#[test]
 fn a_producer_that_cannot_look_up_its_topic_is_reported() {
     let broker = CliBroker::start_with(&[
         "--shards=2",
@@ -136,8 +155,10 @@ fn a_producer_that_cannot_look_up_its_topic_is_reported() {
         assert!(text(&findings).lines().any(has_all), "{labels}: {}", text(&findings));
     }
 
-    let names_client = |line: &str| line.contains("was not created") && line.contains("web-17");
-    wait_until("the client is logged", || broker.log().lines().any(names_client));
+    for message in ["was not created", "is denied"] {
+        let names_client = |line: &str| line.contains(message) && line.contains("web-17");
+        wait_until("the client is logged", || broker.log().lines().any(names_client));
+    }
 
     assert!(broker.findings("").contains(&"topic-refused".to_owned()));
     assert!(!broker.admin_get("/metrics").1.contains(r#"topic="checked""#));

@@ -52,7 +52,7 @@ impl Handler<'_> {
             let name = match self.cx.image.topic_by_id(topic.topic_id) {
                 Some(known) => known.name.to_string(),
                 None if topic.topic_id.is_zero() => topic.name.clone(),
-                None => topic.topic_id.to_string(),
+                None => self.cx.deleted_topics.name_of(topic.topic_id),
             };
 
             for result in topic.partition_responses.iter().filter(|result| result.error_code != 0) {

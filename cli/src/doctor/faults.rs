@@ -1,6 +1,6 @@
 //! Collects the problems that only a node itself can see, from its report or from its metrics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_checks::{Check, Scope, rules};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, FindingReport, NodeReport};
@@ -52,16 +52,14 @@ pub(super) fn nodes(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
         registered.chain(voters.map(|voter| voter.replica_id)).collect();
     unreached.extend(cluster.brokers.keys());
 
-    let mut reported = BTreeSet::new();
+    let mut reported = BTreeMap::new();
     for (id, broker) in cluster.brokers.iter().filter(|(_, broker)| cluster.reaches(broker)) {
         unreached.remove(id);
         match report.require(format!("report of broker {id}"), &checks, &broker.health) {
             Some(None) => report.skip(format_args!("broker {id}"), &checks, NO_REPORT),
             // A node can have a broker id for each shard.
-            Some(Some(health)) if reported.insert(health.node_id) => {
-                for finding in &health.findings {
-                    add_finding(report, health.node_id, finding);
-                }
+            Some(Some(health)) if !reported.contains_key(&health.node_id) => {
+                reported.insert(health.node_id, health.findings.as_slice());
 
                 // `nodes::brokers` reports the certificates that this connection has shown, so only
                 // the expiry of another one is reported here.
@@ -77,6 +75,7 @@ pub(super) fn nodes(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
             Some(Some(_)) | None => {}
         }
     }
+    add_findings(report, &reported);
 
     // The checks of disks and certificates also need a connection to the node.
     checks.extend([
@@ -88,6 +87,25 @@ pub(super) fn nodes(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
     ]);
     for id in unreached {
         report.skip(format_args!("node {id}"), &checks, NOT_REACHED);
+    }
+}
+
+/// Adds each node's first finding of a check before any node's second. A node lists its worst
+/// first, and the text report is shortened, so one node's long list would hide those of the others.
+fn add_findings(report: &mut Report, by_node: &BTreeMap<i32, &[FindingReport]>) {
+    let mut ranked = Vec::new();
+    for (node, findings) in by_node {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for finding in *findings {
+            let rank = counts.entry(&finding.check).or_default();
+            ranked.push((*rank, *node, finding));
+            *rank += 1;
+        }
+    }
+
+    ranked.sort_by_key(|(rank, ..)| *rank);
+    for (_, node, finding) in ranked {
+        add_finding(report, node, finding);
     }
 }
 
@@ -143,6 +161,24 @@ mod tests {
         let mut report = Report::default();
         metrics(&mut report, &snapshot);
         assert_eq!(report.failed(true), ["segment-corrupt"]);
+    }
+
+    #[test]
+    fn the_worst_finding_of_each_node_comes_first() {
+        let finding = |summary: &str| FindingReport {
+            check: "records-rejected".to_owned(),
+            summary: summary.to_owned(),
+            partitions: Vec::new(),
+        };
+        let first = ["a", "b"].map(finding);
+        let second = ["c"].map(finding);
+
+        let mut report = Report::default();
+        add_findings(&mut report, &[(1, &first[..]), (2, &second[..])].into());
+        assert_eq!(
+            report.json()["findings"][0]["subjects"],
+            serde_json::json!(["node 1 has a", "node 2 has c", "node 1 has b"])
+        );
     }
 
     #[test]

@@ -257,6 +257,28 @@ fn unacknowledged_batches_of_a_stopped_broker_are_not_stored_twice() {
     assert!(stored_numbers.iter().copied().eq(0..2_000), "{stored_numbers:?}");
 }
 
+#[test]
+fn a_signal_during_an_outage_explains_the_wait_and_a_second_one_reports_the_loss() {
+    let mut broker = CliBroker::start();
+    broker.ok(&["topic", "create", "t"], b"");
+    let mut produce = Process { child: spawn(&["produce", "t", "--bootstrap", &broker.listen]) };
+    let mut input = produce.child.stdin.take().unwrap();
+    let mut messages = BufReader::new(produce.child.stderr.take().unwrap()).lines();
+    let mut prints = |part| messages.any(|message| message.unwrap().contains(part));
+    writeln!(input, "stored").unwrap();
+    wait_until("the first line is stored", || stored(&broker) == 1);
+
+    broker.end("KILL");
+    writeln!(input, "lost").unwrap();
+    assert!(prints("retrying"));
+
+    produce.signal("INT");
+    assert!(prints("a second signal ends the wait"));
+    produce.signal("INT");
+    assert!(prints("lines were read but not acknowledged"));
+    assert_eq!(produce.wait().code(), Some(130));
+}
+
 /// Returns the number of records in topic `t`.
 fn stored(broker: &CliBroker) -> u64 {
     broker.json(&["topic", "describe", "t"])[0]["partitions"][0]["records"].as_u64().unwrap()

@@ -19,6 +19,8 @@ const DISK_BUSY: f64 = 75.0;
 /// The share of the time with a task that waits for I/O from which the disk is the limit, too.
 /// A throttled disk is not busy.
 const IO_STALL: f64 = 50.0;
+/// From this share, waves of writeback explain the time in which a busy CPU is idle.
+const IO_STALL_PARTIAL: f64 = 20.0;
 
 /// A generator that uses fewer cores is not what keeps a shared machine busy.
 const IDLE_CORES: f64 = 0.1;
@@ -33,6 +35,8 @@ pub enum Resource {
     Cpu,
     /// A node's disk.
     Disk,
+    /// A node's CPU and its disk in turns, so that neither is saturated on average.
+    CpuAndDisk,
     /// A node's link.
     Network,
     /// A generator's machine or one of its threads.
@@ -55,6 +59,7 @@ impl Resource {
             Self::OfferedRate => "offered rate",
             Self::Cpu => "CPU",
             Self::Disk => "disk",
+            Self::CpuAndDisk => "CPU and disk",
             Self::Network => "network",
             Self::Generator => "generator",
             Self::Unknown => "none found",
@@ -125,6 +130,10 @@ impl Bottleneck {
             (load.generator_machine >= CPU_BUSY && is_generators_machine, Resource::Generator),
             (machine.max(thread) >= CPU_BUSY, Resource::Cpu),
             (disk >= DISK_BUSY || stall >= IO_STALL, Resource::Disk),
+            (
+                stall >= IO_STALL_PARTIAL && machine.max(thread) + stall >= CPU_BUSY,
+                Resource::CpuAndDisk,
+            ),
         ];
         let found = candidates.into_iter().find(|(is_saturated, _)| *is_saturated);
 
@@ -182,6 +191,7 @@ mod tests {
         let idle = Usage { seconds: 1.0, cpu, ..Usage::default() };
         let host = |host| Usage { host, ..idle };
         let full_cpu = host(HostUse { cpu_busy: 99.0, disk_busy: 99.0, ..idle.host });
+        let stalled = |cpu_busy, io_stall| host(HostUse { cpu_busy, io_stall, ..idle.host });
         let remote = Load::default();
         let local = Load { is_local: true, generator_machine: 99.0, ..remote };
 
@@ -192,7 +202,10 @@ mod tests {
             (remote, Usage { thread_busy: 95.0, ..idle }, Resource::Cpu),
             (Load { has_used_quota: true, ..remote }, idle, Resource::Cpu),
             (remote, host(HostUse { disk_busy: 99.0, ..idle.host }), Resource::Disk),
-            (remote, host(HostUse { io_stall: 70.0, ..idle.host }), Resource::Disk),
+            (remote, stalled(0.0, 70.0), Resource::Disk),
+            (remote, stalled(74.0, 29.0), Resource::CpuAndDisk),
+            (remote, stalled(30.0, 29.0), Resource::Unknown),
+            (remote, stalled(85.0, 10.0), Resource::Unknown),
             (remote, host(HostUse { network_busy: Some(94.0), ..idle.host }), Resource::Network),
             (Load { generator_thread: 95.0, ..remote }, idle, Resource::Generator),
             (Load { generator_machine: 95.0, ..remote }, idle, Resource::Generator),

@@ -362,6 +362,9 @@ pub(crate) struct WarmupArgs {
 impl WarmupArgs {
     /// Returns `base` with this flag applied.
     pub(crate) fn over(self, base: Plan) -> Plan {
+        if self.warmup.is_some() && base.late > 0.0 {
+            crate::warn("--warmup also changes when the late group starts, and thus its backlog");
+        }
         Plan { warmup_s: self.warmup.map_or(base.warmup_s, f64::ceil), ..base }
     }
 }

@@ -77,6 +77,8 @@ use watch::Watch;
 
 /// The start of a temporary topic's name.
 pub(crate) const TOPIC_PREFIX: &str = "millrace-bench-";
+/// A run creates this many topics between two checks for an interruption.
+const TOPICS_PER_STEP: usize = 500;
 
 /// Runs `plan` against `target` and calls `on_second` after each second. Setting `stop` ends the
 /// run early with the results so far.
@@ -126,13 +128,14 @@ fn run_once(
         bail!("{address}: {}", protocol::WITHOUT_FOREIGN);
     }
 
+    check_open_files(plan)?;
     if let Some(managed) = &target.managed {
         managed.prepare_for(plan.fault)?;
     }
 
     let started = RunStart::now();
     let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
-    let shared = prepare(target, plan, started.run(), &mut broker).map(Arc::new);
+    let shared = prepare(target, plan, started.run(), &mut broker, stop).map(Arc::new);
     let mut addresses = vec![target.bootstrap.clone()];
     let outcome = shared.and_then(|shared| {
         let outcome = if plan.has_stock_clients() {
@@ -322,8 +325,28 @@ pub fn validate_topics(plan: &Plan) -> Result<()> {
     Ok(())
 }
 
+/// Refuses a plan whose clients cannot have one connection each.
+fn check_open_files(plan: &Plan) -> Result<()> {
+    // A consumer without a partition may need no connection.
+    let consumers = plan.consumers.min(plan.partitions.unsigned_abs() as usize);
+    let connections = plan.producers.saturating_add(consumers.saturating_mul(plan.groups));
+    let limit = sys::open_files_max().unwrap_or(usize::MAX);
+    ensure!(
+        connections < limit,
+        "the clients need at least {connections} connections, but this process may open {limit} \
+         files; raise `ulimit -n` here and for the brokers, or use fewer --producers and --consumers"
+    );
+    Ok(())
+}
+
 /// Creates the topic if necessary, and finds its leaders and start offsets.
-fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Result<Shared> {
+fn prepare(
+    target: &Target,
+    plan: &Plan,
+    run: u32,
+    broker: &mut Broker,
+    stop: &AtomicBool,
+) -> Result<Shared> {
     let codec = codec_named(&plan.codec)
         .ok_or_else(|| anyhow!("unknown codec {}; see --codec in --help", plan.codec))?;
     let pool = Arc::new(Pool::new(&plan.content, &plan.sizes)?);
@@ -345,7 +368,11 @@ fn prepare(target: &Target, plan: &Plan, run: u32, broker: &mut Broker) -> Resul
     } else {
         ensure!(plan.producers > 0, "topic {name} does not exist");
         let partitions = plan.partitions / i32::try_from(plan.topics)?;
-        broker.create_topics(&names, partitions, plan.replicas, &plan.topic_configs)?;
+        for (step, step_names) in names.chunks(TOPICS_PER_STEP).enumerate() {
+            // A run with few topics goes on, and ends with an empty report.
+            ensure!(step == 0 || !stop.load(Ordering::Relaxed), "interrupted");
+            broker.create_topics(step_names, partitions, plan.replicas, &plan.topic_configs)?;
+        }
         broker.await_topics(&names, usize::try_from(plan.partitions).unwrap_or(1))?
     };
 

@@ -18,6 +18,9 @@ use super::target::SingleTargetArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
 use crate::{print_line, warn};
 
+/// From this many topics, the time before and after the load is announced.
+const MANY_TOPICS: usize = 1_000;
+
 #[derive(Args)]
 pub(crate) struct RunArgs {
     #[command(flatten)]
@@ -71,6 +74,9 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
 
     let stop = stop_flag()?;
     let bar = progress_bar()?;
+    if plan.topics >= MANY_TOPICS {
+        warn(&format!("creating and deleting {} topics can take minutes", plan.topics));
+    }
 
     let mut log = args.hdr_log.as_deref().map(IntervalLog::new);
     let mut has_warned = false;

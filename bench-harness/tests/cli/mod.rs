@@ -145,6 +145,14 @@ fn invalid_input_is_rejected_with_its_cause() {
 }
 
 #[test]
+fn more_clients_than_open_files_are_refused_before_a_topic_is_created() {
+    let address = mock::start(Fault::None).to_string();
+    let command = format!("run -b {address} --producers 3000000000 --consumers 2");
+    Workspace::new().fails(&command, "at least 3000000002 connections");
+    assert!(mock::records_by_topic(&address).is_empty());
+}
+
+#[test]
 fn an_openmessaging_workload_is_translated() {
     let workspace = Workspace::new();
     let workload = include_str!("../../openmessaging/workloads/fixed-rate.yaml");
@@ -159,7 +167,7 @@ fn an_openmessaging_workload_is_translated() {
         "2 producers, 1 x 2 consumers, 32 partitions",
         "starts after 21 s",
         "divided among 2 topics",
-        "after a warm-up of",
+        "after a warm-up of 21 s",
         "other is not supported",
     ] {
         assert!(text.contains(part), "{text}");

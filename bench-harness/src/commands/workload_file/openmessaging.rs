@@ -109,9 +109,9 @@ impl Workload {
 
     /// Returns the flags for the warm-up, the duration and any backlog.
     fn timing(&self) -> Result<Vec<String>> {
-        let warmup_s = self.warmup_duration_minutes.unwrap_or(1.0) * 60.0;
+        let mut warmup_s = self.warmup_duration_minutes.unwrap_or(1.0) * 60.0;
         let mut duration_s = self.test_duration_minutes * 60.0;
-        let mut flags = vec![format!("--warmup={warmup_s}")];
+        let mut flags = Vec::new();
 
         // The consumers start late, once the backlog has built up. That time extends the run.
         if self.backlog_gb > 0.0 {
@@ -122,10 +122,12 @@ impl Workload {
             );
             let fill_s = (self.backlog_gb * f64::from(1 << 30) / bytes_per_s).ceil();
             duration_s += fill_s;
+            // The backlog builds up from the first record, and must not drain during the warm-up.
+            warmup_s = warmup_s.min(fill_s);
             flags.push(format!("--late={}", fill_s / (warmup_s + duration_s)));
         }
 
-        flags.push(format!("--duration={duration_s}"));
+        flags.extend([format!("--warmup={warmup_s}"), format!("--duration={duration_s}")]);
         Ok(flags)
     }
 }

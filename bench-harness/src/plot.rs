@@ -70,7 +70,10 @@ impl<'a> Plots<'a> {
     }
 
     pub(crate) fn bars(&mut self, chart: &BarChart) -> Result<()> {
-        if chart.bars.is_empty() { Ok(()) } else { self.svg(&chart.title, &chart.svg()) }
+        if chart.bars.is_empty() && chart.notes.is_empty() {
+            return Ok(());
+        }
+        self.svg(&chart.title, &chart.svg())
     }
 
     /// Draws a formatted table as text, because its cells have no common unit.
@@ -143,7 +146,11 @@ fn cpu_per_request(suite: &SuiteResult) -> BarChart {
         let samples: Vec<f64> = arm.samples.iter().map(|run| run.cpu_us_per_request).collect();
         Some((arm.name.clone(), Spread::of(&samples)?))
     });
-    BarChart { title: format!("{}: CPU per request, us", suite.name), bars: bars.collect() }
+    BarChart {
+        title: format!("{}: CPU per request, us", suite.name),
+        bars: bars.collect(),
+        notes: Vec::new(),
+    }
 }
 
 fn percentiles(curves: &[&LatencyResult], rate: f64) -> Chart {

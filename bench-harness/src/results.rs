@@ -127,5 +127,9 @@ fn cpu_chart(comparison: &Comparison) -> BarChart {
         let costs: Vec<f64> = side.runs.iter().filter_map(cpu_s_per_gb).collect();
         Some((side.label(), Spread::of(&costs)?))
     });
-    BarChart { title: format!("{}: CPU s/GB", comparison.load.name), bars: bars.collect() }
+    BarChart {
+        title: format!("{}: CPU s/GB", comparison.load.name),
+        bars: bars.collect(),
+        notes: Vec::new(),
+    }
 }

@@ -40,6 +40,16 @@ pub struct System {
     pub launcher: Option<PathBuf>,
 }
 
+impl System {
+    /// Returns the name by which `--set NAME:KEY=VALUE` selects this broker.
+    pub fn settings_owner(&self) -> String {
+        match self.launcher {
+            Some(_) => "script".to_owned(),
+            None => crate::server::value_name(&self.product),
+        }
+    }
+}
+
 /// The rows to measure.
 pub struct Session<'a> {
     /// Where the brokers run.

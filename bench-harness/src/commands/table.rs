@@ -14,7 +14,7 @@ use millrace_bench::report::read_json;
 use millrace_bench::run::{Target, validate};
 use millrace_bench::table::{Conditions, Session, System, Table};
 use millrace_bench::targets::node::Product;
-use millrace_bench::targets::settings::Sizing;
+use millrace_bench::targets::settings::{self, Sizing};
 use millrace_load::meter::machine_line;
 use millrace_load::plan::{Client, Plan};
 use millrace_load::workloads::{self, Load};
@@ -219,6 +219,26 @@ impl TableArgs {
         Ok(Load { plan, ..load })
     }
 
+    /// Warns of flags that are valid, but may not do what the user expects.
+    fn warn_of_surprises(&self, session: &Session<'_>) {
+        if self.sustained && self.memory.is_none() {
+            warn("each run first writes more than a node's whole memory; --memory shortens that");
+        }
+
+        if self.merge {
+            // A merge has to repeat the settings of the brokers that it does not measure.
+            if let Some(path) = self.files.json.as_ref().filter(|path| !path.exists()) {
+                warn(&format!("{} does not exist, so there are no rows to keep", path.display()));
+            }
+            return;
+        }
+
+        let owners: Vec<_> = session.systems.iter().map(System::settings_owner).collect();
+        for setting in settings::unowned(&owners, &session.deployment.set) {
+            warn(&format!("--set {setting} has no effect, because that broker is not a target"));
+        }
+    }
+
     /// Returns the table that this run adds its rows to.
     fn table(&self, deployment: &Deployment) -> Result<Table> {
         let conditions = Conditions {
@@ -299,6 +319,7 @@ pub(crate) fn table_command(args: &TableArgs) -> Result<()> {
         return Err(command.exec()).context("cannot start bash");
     }
 
+    args.warn_of_surprises(&session);
     let site = Site::survey(&session.deployment)?;
     table.generator_machines = site.generators();
     let measured = args.replicas.iter().try_for_each(|&nodes| {
@@ -308,9 +329,13 @@ pub(crate) fn table_command(args: &TableArgs) -> Result<()> {
     });
     print_line(table.markdown().trim_end())?;
     measured?;
+    if let Some(error) = table.first_error() {
+        bail!(error);
+    }
     ensure!(
         table.is_complete(),
-        "some figures have too few valid runs; repeat their rows with --merge"
+        "some figures have too few valid runs; the notes name their failed checks. \
+         With --json, --merge repeats single rows"
     );
     Ok(())
 }

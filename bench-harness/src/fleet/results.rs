@@ -277,6 +277,7 @@ impl Fleet {
         BarChart {
             title: format!("{}: {}", case.name(), figure.name()),
             bars: Arm::ALL.into_iter().filter_map(bar).collect(),
+            notes: Vec::new(),
         }
     }
 

@@ -20,6 +20,8 @@ pub(crate) struct BarChart {
     /// The title, including the unit.
     pub(crate) title: String,
     pub(crate) bars: Vec<(String, Spread)>,
+    /// The lines below the bars, which name the figures that have none.
+    pub(crate) notes: Vec<String>,
 }
 
 /// Formats a median, with its range if the samples differ.
@@ -54,7 +56,7 @@ impl BarChart {
     }
 
     fn height(&self) -> i32 {
-        self.bars.iter().fold(2 * MARGIN + ROW, |height, _| height + ROW)
+        (0..self.bars.len() + self.notes.len()).fold(2 * MARGIN + ROW, |height, _| height + ROW)
     }
 
     fn draw(&self, root: &DrawingArea<SVGBackend<'_>, Shift>) -> Drawn {
@@ -83,6 +85,11 @@ impl BarChart {
             ))?;
             root.draw(&PathElement::new([(x(spread.min), y), (x(spread.max), y)], BLACK))?;
             root.draw_text(&label(*spread), &font(16), (x(spread.max) + 8, y - 5))?;
+        }
+
+        for note in &self.notes {
+            y += ROW;
+            root.draw_text(note, &font(16), (MARGIN, y - 5))?;
         }
         Ok(())
     }

@@ -10,8 +10,10 @@ use crate::comparison::attempt::Attempt;
 use crate::figures::Figures;
 use crate::html::Page;
 use crate::plot::bars::BarChart;
+use crate::plot::marked;
 use crate::report::figures_table;
 use crate::run::bottleneck::Resource;
+use crate::run::result::State;
 use crate::run::text::plan_line;
 use crate::targets::settings::{self, Sizing};
 use crate::units::bytes;
@@ -124,6 +126,13 @@ pub(super) fn summary(attempt: &Attempt, plan: &Plan) -> String {
     figures.chain(failures).collect::<Vec<_>>().join(", ")
 }
 
+/// Shortens an error. That of a broker which has exited ends with its log, and so with the cause.
+fn first_and_last_line(error: &str) -> String {
+    let mut lines = error.trim().lines();
+    let ends = [lines.next(), lines.next_back()];
+    ends.into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
+
 impl Row {
     fn name(&self) -> String {
         format!("{} {}", self.broker, self.version).trim().to_owned()
@@ -166,6 +175,22 @@ impl Row {
         }
     }
 
+    /// Says why a figure is left out, if it is.
+    fn omission(&self, column: &Column, runs: usize) -> Option<String> {
+        let is_expected = self.lacks.is_none() && (column.applies)(&self.plan);
+        if !is_expected || self.figure(column, runs).is_some() {
+            return None;
+        }
+
+        let verdicts = self.attempts.iter().flat_map(|run| &run.verdicts);
+        let failed = verdicts
+            .filter(|verdict| verdict.state != State::Passed)
+            .map(|verdict| verdict.check.as_str())
+            .filter(|check| !column.irrelevant.contains(check));
+        let error = self.error.is_some().then_some("an error, see the report");
+        Some(marked(&format!("{} is left out", self.name()), failed.chain(error)))
+    }
+
     /// Describes the row's load, warm-up, unsupported feature, limits, invalid runs and error, one
     /// per line.
     fn notes(&self) -> Vec<String> {
@@ -189,7 +214,7 @@ impl Row {
                 self.plan.threads
             ));
         }
-        notes.extend(self.error.iter().filter_map(|error| Some(error.lines().next()?.to_owned())));
+        notes.extend(self.error.as_deref().map(first_and_last_line));
 
         let subject = format!("{} x {}, {}", self.name(), self.nodes, self.workload);
         notes.iter().map(|note| format!("{subject}: {note}")).collect()
@@ -205,6 +230,14 @@ impl Table {
     /// Returns whether every supported workload has all of its figures.
     pub fn is_complete(&self) -> bool {
         self.rows.iter().all(|row| row.lacks.is_some() || row.is_complete(self.conditions.runs))
+    }
+
+    /// Returns the first error that has ended a row.
+    pub fn first_error(&self) -> Option<String> {
+        self.rows.iter().find_map(|row| {
+            let error = first_and_last_line(row.error.as_ref()?);
+            Some(format!("{} x {}, {}: {error}", row.name(), row.nodes, row.workload))
+        })
     }
 
     /// Adds a row after those that it is compared with, or replaces its earlier result.
@@ -337,6 +370,10 @@ impl Table {
                 charts.push(BarChart {
                     title: format!("{} x {}: {}", group[0].workload, group[0].nodes, column.name),
                     bars: group.iter().filter_map(bar).collect(),
+                    notes: group
+                        .iter()
+                        .filter_map(|row| row.omission(column, self.conditions.runs))
+                        .collect(),
                 });
             }
         }
@@ -347,7 +384,6 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::result::State;
     use crate::run::verdict::verdict;
 
     fn attempt(value: f64, failed: &[&str]) -> Attempt {
@@ -377,6 +413,26 @@ mod tests {
 
         row.error = Some("a run failed the integrity check".to_owned());
         assert_eq!(row.cell(&THROUGHPUT, 1), "left out");
+    }
+
+    #[test]
+    fn a_chart_names_each_broker_that_is_left_out() {
+        let mut table = Table::new(Conditions { runs: 1, ..Conditions::default() });
+        let row = |broker: &str, failed: &[&str]| Row {
+            broker: broker.to_owned(),
+            attempts: vec![attempt(1.0, failed)],
+            ..Row::default()
+        };
+        table.insert(row("valid", &["noise"]));
+        table.insert(row("slow", &["rate", "noise"]));
+        table.insert(Row { error: Some("exited:\nstart\ncause\n".to_owned()), ..row("dead", &[]) });
+
+        let throughput = table.charts()[0].svg();
+        assert!(throughput.contains("slow is left out (invalid: rate)"), "{throughput}");
+        assert!(
+            throughput.contains("dead is left out") && !throughput.contains("valid is left out")
+        );
+        assert!(table.first_error().unwrap().ends_with("exited: cause"));
     }
 
     #[test]

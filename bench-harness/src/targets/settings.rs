@@ -65,6 +65,12 @@ pub fn owned_by(owner: &str, set: &[String]) -> Vec<String> {
     settings.filter(|(name, _)| *name == owner).map(|(_, pair)| pair.to_owned()).collect()
 }
 
+/// Returns the values of `--set` that are for none of `owners`.
+pub fn unowned<'a>(owners: &[String], set: &'a [String]) -> Vec<&'a String> {
+    let is_owned = |setting: &str| owners.iter().any(|owner| owner == split_owner(setting).0);
+    set.iter().filter(|setting| !is_owned(setting)).collect()
+}
+
 /// Describes a value of `--set` in a sentence.
 pub(crate) fn describe(setting: &str) -> String {
     match split_owner(setting) {
@@ -80,7 +86,12 @@ impl Settings {
             Sizing::Small => Self::small(product),
             Sizing::Recommended => Self::recommended(product, size),
         };
-        settings.properties.extend(owned_by(&crate::server::value_name(&product), set));
+        // The report lists these, so an overridden value is removed.
+        for pair in owned_by(&crate::server::value_name(&product), set) {
+            let key = pair.split('=').next();
+            settings.properties.retain(|earlier| earlier.split('=').next() != key);
+            settings.properties.push(pair);
+        }
 
         // The user's variables take precedence.
         for (name, value) in &mut settings.environment {
@@ -159,7 +170,7 @@ mod tests {
 
         assert_eq!(settings(Product::Millrace).listed(), ["url=s3://a", "b=1"]);
         let kafka = settings(Product::Kafka).properties;
-        assert_eq!(kafka[..2], ["num.network.threads=8", "num.io.threads=16"]);
+        assert_eq!(kafka[..2], ["num.network.threads=8", "num.replica.fetchers=8"]);
         assert_eq!(kafka.last().unwrap(), "num.io.threads=9");
 
         let heap = |memory| {
@@ -167,6 +178,7 @@ mod tests {
         };
         assert_eq!([64 << 30, 2 << 30].map(heap), ["KAFKA_HEAP=6144m", "KAFKA_HEAP=1024m"]);
 
+        assert_eq!(unowned(&["millrace".to_owned()], &set), [&set[1]]);
         assert!(check(&set).is_ok());
         for invalid in ["kafak:a=1", "kafka:a"] {
             assert!(check(&[invalid.to_owned()]).is_err(), "{invalid}");

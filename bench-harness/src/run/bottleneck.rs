@@ -20,7 +20,7 @@ const DISK_BUSY: f64 = 75.0;
 /// A throttled disk is not busy.
 const IO_STALL: f64 = 50.0;
 /// From this share, waves of writeback explain the time in which a busy CPU is idle.
-const IO_STALL_PARTIAL: f64 = 20.0;
+const IO_STALL_PARTIAL: f64 = 10.0;
 
 /// A generator that uses fewer cores is not what keeps a shared machine busy.
 const IDLE_CORES: f64 = 0.1;
@@ -205,7 +205,8 @@ mod tests {
             (remote, stalled(0.0, 70.0), Resource::Disk),
             (remote, stalled(74.0, 29.0), Resource::CpuAndDisk),
             (remote, stalled(30.0, 29.0), Resource::Unknown),
-            (remote, stalled(85.0, 10.0), Resource::Unknown),
+            (remote, stalled(89.6, 19.0), Resource::CpuAndDisk),
+            (remote, stalled(85.0, 5.0), Resource::Unknown),
             (remote, host(HostUse { network_busy: Some(94.0), ..idle.host }), Resource::Network),
             (Load { generator_thread: 95.0, ..remote }, idle, Resource::Generator),
             (Load { generator_machine: 95.0, ..remote }, idle, Resource::Generator),

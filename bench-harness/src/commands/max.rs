@@ -88,6 +88,8 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     bar.finish_and_clear();
     let maximum = maximum?;
 
+    // A closed pipe must not prevent the files, nor a full disk the report.
+    let written = args.files.write(&maximum, || max_page(&maximum));
     if let Some(reported) = maximum.confirmation().or(maximum.tried.last()) {
         print_line(&format!("\n{}", text::report(&reported.result)))?;
     }
@@ -103,7 +105,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
         )?;
     }
 
-    args.files.write(&maximum, || max_page(&maximum))?;
+    written?;
     args.files.announce()
 }
 

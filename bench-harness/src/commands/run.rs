@@ -104,16 +104,17 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
 
     bar.finish_and_clear();
     let result = result?;
-    print_line(&text::report(&result))?;
+    let printed = print_line(&text::report(&result));
 
-    // The files are written even for a run that has failed.
+    // The files are written even for a run that has failed, or whose output is a closed pipe.
     let has_failed = plan.producers > 0
         && !result.is_interrupted
         && result.seconds.iter().all(|second| second.counts.acknowledged == 0);
     let runs = [result];
     args.files.write(&runs, || html::page(&runs))?;
-    args.files.announce()?;
     log.map_or(Ok(()), IntervalLog::finish).context("--hdr-log")?;
+    printed?;
+    args.files.announce()?;
     ensure!(!has_failed, "no record was acknowledged");
     Ok(())
 }

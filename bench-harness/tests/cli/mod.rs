@@ -145,6 +145,17 @@ fn invalid_input_is_rejected_with_its_cause() {
 }
 
 #[test]
+fn the_results_are_saved_if_the_output_is_a_closed_pipe() {
+    let workspace = Workspace::new();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+
+    let run = "run --profile mock --records 10 --partitions 2 --warmup 0 --json run.json";
+    workspace.command(run).stdout(writer).output().unwrap();
+    assert_eq!(workspace.json("run.json")[0]["totals"]["acknowledged"], 10);
+}
+
+#[test]
 fn more_clients_than_open_files_are_refused_before_a_topic_is_created() {
     let address = mock::start(Fault::None).to_string();
     let command = format!("run -b {address} --producers 3000000000 --consumers 2");

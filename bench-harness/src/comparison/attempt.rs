@@ -213,11 +213,16 @@ impl Attempt {
         self.verdicts.iter().any(|verdict| verdict.check == check && verdict.state == State::Failed)
     }
 
-    /// Describes the checks that did not pass, except for the `irrelevant` ones.
-    pub(crate) fn failures(&self, irrelevant: &[&str]) -> Vec<String> {
+    /// Returns the checks that did not pass, except for the `irrelevant` ones.
+    pub(crate) fn failed_checks(&self, irrelevant: &[&str]) -> impl Iterator<Item = &Verdict> {
         let relevant =
             self.verdicts.iter().filter(|verdict| !irrelevant.contains(&verdict.check.as_str()));
-        let failed = relevant.filter(|verdict| verdict.state != State::Passed);
+        relevant.filter(|verdict| verdict.state != State::Passed)
+    }
+
+    /// Describes each of [`Self::failed_checks`].
+    pub(crate) fn failures(&self, irrelevant: &[&str]) -> Vec<String> {
+        let failed = self.failed_checks(irrelevant);
         failed.map(|verdict| format!("{} ({})", verdict.check, verdict.explanation)).collect()
     }
 

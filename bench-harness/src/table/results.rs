@@ -13,7 +13,6 @@ use crate::plot::bars::BarChart;
 use crate::plot::marked;
 use crate::report::figures_table;
 use crate::run::bottleneck::Resource;
-use crate::run::result::State;
 use crate::run::text::plan_line;
 use crate::targets::settings::{self, Sizing};
 use crate::units::bytes;
@@ -182,11 +181,8 @@ impl Row {
             return None;
         }
 
-        let verdicts = self.attempts.iter().flat_map(|run| &run.verdicts);
-        let failed = verdicts
-            .filter(|verdict| verdict.state != State::Passed)
-            .map(|verdict| verdict.check.as_str())
-            .filter(|check| !column.irrelevant.contains(check));
+        let verdicts = self.attempts.iter().flat_map(|run| run.failed_checks(column.irrelevant));
+        let failed = verdicts.map(|verdict| verdict.check.as_str());
         let error = self.error.is_some().then_some("an error, see the report");
         Some(marked(&format!("{} is left out", self.name()), failed.chain(error)))
     }
@@ -216,8 +212,11 @@ impl Row {
         }
         notes.extend(self.error.as_deref().map(first_and_last_line));
 
-        let subject = format!("{} x {}, {}", self.name(), self.nodes, self.workload);
-        notes.iter().map(|note| format!("{subject}: {note}")).collect()
+        notes.iter().map(|note| self.with_subject(note)).collect()
+    }
+
+    fn with_subject(&self, note: &str) -> String {
+        format!("{} x {}, {}: {note}", self.name(), self.nodes, self.workload)
     }
 }
 
@@ -236,7 +235,7 @@ impl Table {
     pub fn first_error(&self) -> Option<String> {
         self.rows.iter().find_map(|row| {
             let error = first_and_last_line(row.error.as_ref()?);
-            Some(format!("{} x {}, {}: {error}", row.name(), row.nodes, row.workload))
+            Some(row.with_subject(&error))
         })
     }
 
@@ -384,6 +383,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::run::result::State;
     use crate::run::verdict::verdict;
 
     fn attempt(value: f64, failed: &[&str]) -> Attempt {

@@ -69,6 +69,13 @@ impl Node {
         self.broker.connect()
     }
 
+    /// Opens a connection and sends a first large request, which admits it to the 6 MiB for fast senders.
+    fn fast_sender(&self) -> Connection {
+        let mut connection = self.connect();
+        connection.append(TOPIC, 0, plain(1_000_000));
+        connection
+    }
+
     /// Opens a connection that sends `bytes` and reads nothing.
     fn send_only(&self, bytes: &[u8]) -> TcpStream {
         let mut stream = TcpStream::connect(self.broker.address).unwrap();
@@ -249,14 +256,8 @@ fn stalled_senders_do_not_block_other_producers() {
 #[test]
 fn requests_after_an_unread_response_do_not_block_other_producers() {
     let node = Node::with_topic("2", 1);
-    // A first large request lets a connection use the 6 MiB for fast senders.
-    let connect = || {
-        let mut connection = node.connect();
-        connection.append(TOPIC, 0, plain(1_000_000));
-        connection
-    };
-    let mut healthy = connect();
-    let mut frozen: Vec<_> = (0..6).map(|_| connect()).collect();
+    let mut healthy = node.fast_sender();
+    let mut frozen: Vec<_> = (0..6).map(|_| node.fast_sender()).collect();
 
     // These responses fill the sockets, but not the budget of responses.
     let mut describe = Resource::Topic(TOPIC).describe_request(None);
@@ -279,13 +280,8 @@ fn requests_after_an_unread_response_do_not_block_other_producers() {
 #[test]
 fn requests_after_a_long_poll_do_not_block_other_producers() {
     let node = Node::with_topic("2", 2);
-    let connect = || {
-        let mut connection = node.connect();
-        connection.append(TOPIC, 0, plain(1_000_000));
-        connection
-    };
-    let mut healthy = connect();
-    let mut polling: Vec<_> = (0..20).map(|_| connect()).collect();
+    let mut healthy = node.fast_sender();
+    let mut polling: Vec<_> = (0..20).map(|_| node.fast_sender()).collect();
 
     // Together, these requests need more than all request memory.
     for connection in &mut polling {

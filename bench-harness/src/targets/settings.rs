@@ -169,6 +169,8 @@ mod tests {
         let settings = |product| Settings::of(product, Sizing::Recommended, server, &set);
 
         assert_eq!(settings(Product::Millrace).listed(), ["url=s3://a", "b=1"]);
+        let recommended = Settings::recommended(Product::Kafka, server).properties;
+        assert_eq!(recommended[..2], ["num.network.threads=8", "num.io.threads=16"]);
         let kafka = settings(Product::Kafka).properties;
         assert_eq!(kafka[..2], ["num.network.threads=8", "num.replica.fetchers=8"]);
         assert_eq!(kafka.last().unwrap(), "num.io.threads=9");

@@ -100,6 +100,11 @@ impl Prefetcher {
             && segments[index].bytes <= first.position + first.bytes + RESIDENT_BYTES
     }
 
+    /// Returns whether another window must wait for a prefetch in flight.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.prefetching_bytes + u64::from(WINDOW_BYTES) > COLD_IN_FLIGHT_BYTES_MAX
+    }
+
     /// Starts a prefetch for a read job. Returns false if too much is in flight and the job must
     /// wait.
     pub(crate) fn maybe_prefetch<M>(

@@ -9,6 +9,7 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Token};
 
 use crate::Offset;
+use crate::index::lookup::Lookup;
 use crate::log::txn_index::TxnIndexStep;
 use crate::segment::{DeletionMode, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX};
 
@@ -65,6 +66,7 @@ pub(crate) enum Pending {
         base: Offset,
         kind: IndexKind,
     },
+    IndexLookup(Box<Lookup>),
     Rebuild {
         base: Offset,
     },

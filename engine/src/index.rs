@@ -12,9 +12,13 @@
 //!
 //! The file holds a prefix of the entries, and `tail` holds the newer ones. The prefix need not be
 //! in memory ([`SparseIndex::unload`]). This file does no I/O: see `log/index_flushing.rs` and
-//! `log/index_loading.rs`. Source: Kafka's `OffsetIndex` and `TimeIndex`.
+//! `log/index_lookup.rs`. Source: Kafka's `OffsetIndex` and `TimeIndex`.
 
+pub(crate) mod lookup;
 pub(crate) mod rebuild;
+pub(crate) mod search;
+
+use millrace_io::FileRef;
 
 pub use crate::log::index_loading as loading;
 
@@ -23,17 +27,30 @@ pub const OFFSET_ENTRY_BYTES: usize = 8;
 /// The size in bytes of a time index entry.
 pub const TIME_ENTRY_BYTES: usize = 12;
 
+/// The size in bytes up to which the stored entries of an index in use are kept in memory.
+const LOADED_BYTES_MAX: u32 = 16 << 10;
+
 /// An index of `ENTRY`-byte entries, made up of the stored entries and an unflushed tail.
 #[derive(Debug)]
 pub(crate) struct SparseIndex<const ENTRY: usize> {
     /// The size in bytes of the entries in the file.
     stored_bytes: u32,
+    /// The number of bytes at the start of the tail that are being written.
+    flushing_bytes: u32,
+    resources: Option<Box<Resources>>,
+}
+
+/// What an index holds only while it is in use.
+#[derive(Debug, Default)]
+struct Resources {
     /// The stored entries, if they are in memory. An empty file needs no loading.
     loaded: Option<Box<[u8]>>,
     /// The entries that are not in the file yet.
     tail: Vec<u8>,
-    /// The number of bytes at the start of `tail` that are being written.
-    flushing_bytes: u32,
+    /// The file, if a lookup has opened it.
+    file: Option<FileRef>,
+    /// The relative offset at which the next upload starts, and the position that was found for it.
+    upload_start: Option<(u32, u64)>,
 }
 
 impl<const ENTRY: usize> SparseIndex<ENTRY> {
@@ -46,9 +63,8 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
     pub(crate) fn stored(bytes: u32) -> Self {
         Self {
             stored_bytes: bytes - bytes % Self::entry_bytes(),
-            loaded: None,
-            tail: Vec::new(),
             flushing_bytes: 0,
+            resources: None,
         }
     }
 
@@ -63,9 +79,47 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
         u32::try_from(ENTRY).expect("an entry has a few bytes")
     }
 
+    fn resources_mut(&mut self) -> &mut Resources {
+        self.resources.get_or_insert_default()
+    }
+
+    fn loaded(&self) -> &[u8] {
+        self.resources.as_ref().and_then(|held| held.loaded.as_deref()).unwrap_or_default()
+    }
+
+    #[inline]
+    fn tail(&self) -> &[u8] {
+        self.resources.as_ref().map_or(&[], |held| &held.tail)
+    }
+
     /// True if every entry is in memory.
-    pub(crate) const fn is_loaded(&self) -> bool {
-        self.stored_bytes == 0 || self.loaded.is_some()
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.loaded().len() == self.stored_bytes as usize
+    }
+
+    /// Returns whether the stored entries are few enough to be kept in memory.
+    pub(crate) const fn is_small(&self) -> bool {
+        self.stored_bytes <= LOADED_BYTES_MAX
+    }
+
+    /// Returns whether the index has memory or an open file.
+    pub(crate) const fn holds_resources(&self) -> bool {
+        self.resources.is_some()
+    }
+
+    pub(crate) fn file(&self) -> Option<&FileRef> {
+        self.resources.as_ref()?.file.as_ref()
+    }
+
+    /// Keeps the file open for later lookups.
+    pub(crate) fn keep_open(&mut self, file: FileRef) {
+        self.resources_mut().file = Some(file);
+    }
+
+    pub(crate) fn close_file(&mut self) {
+        if let Some(held) = &mut self.resources {
+            held.file = None;
+        }
     }
 
     /// Returns the size in bytes of the entries in the file.
@@ -75,12 +129,12 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
 
     /// Returns the size in bytes of all entries, stored or not.
     pub(crate) fn bytes_total(&self) -> usize {
-        self.stored_bytes as usize + self.tail.len()
+        self.stored_bytes as usize + self.tail().len()
     }
 
     /// Returns the size in bytes of the entries that are neither stored nor being written.
     pub(crate) fn unflushed_bytes(&self) -> usize {
-        self.tail.len() - self.flushing_bytes as usize
+        self.tail().len() - self.flushing_bytes as usize
     }
 
     /// Returns whether a flush is in flight.
@@ -91,65 +145,80 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
     /// Loads the file's entries. `bytes` must be `stored_bytes` long.
     pub(crate) fn load(&mut self, bytes: &[u8]) {
         assert_eq!(bytes.len(), self.stored_bytes as usize, "the file's entries, all of them");
-        self.loaded = Some(bytes.into());
+        if !bytes.is_empty() {
+            self.resources_mut().loaded = Some(bytes.into());
+        }
     }
 
     /// Counts rebuilt entries as stored if `file` already ends with exactly those.
     pub(crate) fn keep_stored(&mut self, file: &[u8]) {
         let rest = file.get(self.stored_bytes as usize..).unwrap_or_default();
-        if !rest.is_empty() && rest.len().is_multiple_of(ENTRY) && self.tail.starts_with(rest) {
+        if !rest.is_empty() && rest.len().is_multiple_of(ENTRY) && self.tail().starts_with(rest) {
             // The entries move out of the tail as they would after a successful flush.
             self.flushing_bytes = u32::try_from(rest.len()).unwrap_or(0);
             self.end_flush(true);
         }
     }
 
-    /// Frees the in-memory copy of the stored entries.
+    /// Closes the file, and frees everything except the entries that are not stored yet.
     pub(crate) fn unload(&mut self) {
-        self.loaded = None;
+        match &mut self.resources {
+            Some(held) if !held.tail.is_empty() => {
+                held.loaded = None;
+                held.file = None;
+            }
+            Some(_) | None => self.resources = None,
+        }
+    }
+
+    /// Leaves the stored entries to the page cache, unless they are few.
+    pub(crate) fn unload_if_large(&mut self) {
+        if !self.is_small()
+            && let Some(held) = &mut self.resources
+        {
+            held.loaded = None;
+        }
     }
 
     /// Starts a flush and returns the bytes to write at position `stored_bytes` of the file.
     pub(crate) fn begin_flush(&mut self) -> &[u8] {
         assert!(!self.is_flushing(), "one flush at a time");
-        self.flushing_bytes = u32::try_from(self.tail.len()).unwrap_or(u32::MAX);
-        &self.tail
+        self.flushing_bytes = u32::try_from(self.tail().len()).unwrap_or(u32::MAX);
+        self.tail()
     }
 
     /// Ends the flush that [`Self::begin_flush`] started. `written` is true if the write succeeded.
     pub(crate) fn end_flush(&mut self, written: bool) {
         let bytes = std::mem::take(&mut self.flushing_bytes);
-        if !written {
+        if !written || bytes == 0 {
             return;
         }
 
-        let flushed: Vec<u8> = self.tail.drain(..bytes as usize).collect();
-        if self.tail.is_empty() {
-            // This frees the capacity that `drain` keeps.
-            self.tail = Vec::new();
-        }
+        let is_loaded = self.is_loaded();
+        let held = self.resources_mut();
+        let unflushed = held.tail.split_off(bytes as usize);
+        let flushed = std::mem::replace(&mut held.tail, unflushed);
 
-        if self.is_loaded() {
-            let mut all = self.loaded.take().map_or_else(Vec::new, Vec::from);
-            all.extend_from_slice(&flushed);
-            self.loaded = Some(all.into_boxed_slice());
+        if is_loaded {
+            let stored = held.loaded.as_deref().unwrap_or_default();
+            held.loaded = Some([stored, &flushed].concat().into_boxed_slice());
         }
         self.stored_bytes += bytes;
     }
 
     /// Returns the number of entries in memory, which is all of them if [`Self::is_loaded`].
     fn count(&self) -> usize {
-        (self.loaded.as_ref().map_or(0, |bytes| bytes.len()) + self.tail.len()) / ENTRY
+        (self.loaded().len() + self.tail().len()) / ENTRY
     }
 
     /// Returns the in-memory entry at `index`.
     fn entry(&self, index: usize) -> [u8; ENTRY] {
         let position = index * ENTRY;
-        let loaded = self.loaded.as_deref().unwrap_or_default();
+        let loaded = self.loaded();
         let bytes = if position < loaded.len() {
             &loaded[position..position + ENTRY]
         } else {
-            &self.tail[position - loaded.len()..position - loaded.len() + ENTRY]
+            &self.tail()[position - loaded.len()..position - loaded.len() + ENTRY]
         };
 
         let mut entry = [0; ENTRY];
@@ -183,7 +252,8 @@ impl<const ENTRY: usize> SparseIndex<ENTRY> {
 
     /// Returns the heap memory in use, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.loaded.as_ref().map_or(0, |bytes| bytes.len()) + self.tail.capacity()
+        let held = self.resources.as_ref();
+        self.loaded().len() + held.map_or(0, |held| size_of::<Resources>() + held.tail.capacity())
     }
 }
 
@@ -244,8 +314,10 @@ impl OffsetIndex {
         if self.last_entry().is_some_and(|last| last.relative >= entry.relative) {
             return;
         }
-        self.tail.extend_from_slice(&entry.relative.to_be_bytes());
-        self.tail.extend_from_slice(&entry.position.to_be_bytes());
+
+        let tail = &mut self.resources_mut().tail;
+        tail.extend_from_slice(&entry.relative.to_be_bytes());
+        tail.extend_from_slice(&entry.position.to_be_bytes());
     }
 
     /// The last entry in memory.
@@ -265,11 +337,20 @@ impl OffsetIndex {
         Some(OffsetEntry::decode(self.entry(index)))
     }
 
-    /// Returns a position at or before the batch that contains the offset `relative`, or 0 if no
-    /// entry precedes it.
-    pub(crate) fn position_before(&self, relative: u32) -> u32 {
+    /// Returns the last in-memory entry whose batch ends at or before the offset `relative`.
+    fn entry_before(&self, relative: u32) -> Option<OffsetEntry> {
         self.last_where(|bytes| OffsetEntry::decode(*bytes).relative <= relative)
-            .map_or(0, |bytes| OffsetEntry::decode(bytes).position)
+            .map(OffsetEntry::decode)
+    }
+
+    /// Returns the position that a lookup has found for an upload from the offset `relative`.
+    pub(crate) fn upload_start(&self, relative: u32) -> Option<u64> {
+        let (offset, position) = self.resources.as_ref()?.upload_start?;
+        (offset == relative).then_some(position)
+    }
+
+    pub(crate) fn set_upload_start(&mut self, relative: u32, position: u64) {
+        self.resources_mut().upload_start = Some((relative, position));
     }
 }
 
@@ -282,8 +363,9 @@ impl TimeIndex {
             return;
         }
 
-        self.tail.extend_from_slice(&entry.timestamp.to_be_bytes());
-        self.tail.extend_from_slice(&entry.relative.to_be_bytes());
+        let tail = &mut self.resources_mut().tail;
+        tail.extend_from_slice(&entry.timestamp.to_be_bytes());
+        tail.extend_from_slice(&entry.relative.to_be_bytes());
     }
 
     /// The last entry in memory.
@@ -373,6 +455,12 @@ pub(crate) fn offset_entries_before(bytes: &[u8], relative: u32) -> (usize, Opti
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl OffsetIndex {
+        fn position_before(&self, relative: u32) -> u32 {
+            self.entry_before(relative).map_or(0, |entry| entry.position)
+        }
+    }
 
     /// Returns an index of 100 entries (800 bytes), spaced 10 offsets and 4,200 bytes apart.
     fn filled() -> OffsetIndex {

@@ -45,6 +45,7 @@ pub(crate) mod holding;
 pub(crate) mod idle;
 mod index_flushing;
 pub mod index_loading;
+mod index_lookup;
 mod offsets;
 mod quarantine;
 pub mod read;
@@ -368,6 +369,10 @@ impl Log {
 
     /// Returns the total size of all segments in bytes.
     pub fn size_bytes(&self) -> u64 {
+        if self.is_running() {
+            return self.segments.bytes_from(0);
+        }
+        // Recovery changes the lengths of sealed segments.
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
@@ -376,21 +381,18 @@ impl Log {
         self.segments.len()
     }
 
-    /// Returns the number of open segment files, which is zero for an idle log.
+    /// Returns the number of open segment and index files, which is zero for an idle log.
     pub fn open_file_count(&self) -> usize {
-        let is_open = |segment: &&Segment| segment.file.get().is_some();
-        self.segments.iter().filter(is_open).count() + usize::from(self.next_segment.is_open())
+        let files = self
+            .segments
+            .working_set()
+            .flat_map(|segment| [segment.file.get(), segment.offset_index.file()]);
+        files.flatten().count() + usize::from(self.next_segment.is_open())
     }
 
     /// Estimates the log's heap memory in bytes, excluding the struct itself.
     pub fn memory_bytes(&self) -> usize {
-        let indexes: usize = self
-            .segments
-            .iter()
-            .map(|segment| segment.offset_index.memory_bytes() + segment.time_index.memory_bytes())
-            .sum();
-        indexes
-            + self.segments.capacity() * size_of::<Segment>()
+        self.segments.memory_bytes()
             + self.appender.memory_bytes()
             + self.held.memory_bytes()
             + self.reader.memory_bytes()
@@ -452,6 +454,9 @@ impl Log {
 
         self.check_invariants();
         self.segments.check_invariants();
+        if self.is_running() {
+            self.segments.check_summaries();
+        }
         if let Some(first) = self.segments.first()
             && self.spec.config.tier.is_none()
         {

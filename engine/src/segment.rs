@@ -21,6 +21,8 @@ use millrace_io::FileRef;
 use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::builder::NO_TIMESTAMP;
+use crate::index::lookup::FoundEntries;
+use crate::index::search::{Entry, Query};
 use crate::index::{OffsetEntry, OffsetIndex, TimeEntry, TimeIndex};
 use crate::segment::reservation::Reservation;
 
@@ -143,7 +145,7 @@ pub(crate) struct Segment {
     /// Whether the file was truncated since its last sync, which also requires a sync.
     pub(crate) is_truncated: bool,
     pub(crate) reservation: Reservation,
-    /// The largest timestamp, or `None` if it is unknown until the time index is loaded.
+    /// The largest timestamp, or `None` if it is unknown until the time index is read.
     pub(crate) max_timestamp: Option<MaxTimestamp>,
     /// The last timestamp added to the time index, or -1 if there is none.
     pub(crate) time_indexed: i64,
@@ -172,8 +174,8 @@ pub(crate) struct Segment {
     pub(crate) quarantined_from: Option<u64>,
     /// Whether the segment is quarantined because its whole file was removed or emptied.
     pub(crate) is_removed: bool,
-    /// The log's read counter when the segment was last read, used to close idle segments.
-    pub(crate) last_use: u32,
+    /// The running total of the earlier segments' lengths, which the list maintains.
+    bytes_before: u64,
     /// The least number of entries that the segment's `.txnindex` must have.
     pub(crate) abort_count: u32,
 }
@@ -201,7 +203,7 @@ impl Segment {
             is_pinned: false,
             quarantined_from: None,
             is_removed: false,
-            last_use: 0,
+            bytes_before: 0,
             abort_count: 0,
         }
     }
@@ -284,8 +286,61 @@ impl Segment {
     }
 
     /// True if both indexes are in memory.
-    pub(crate) const fn is_indexed(&self) -> bool {
+    pub(crate) fn is_indexed(&self) -> bool {
         self.offset_index.is_loaded() && self.time_index.is_loaded()
+    }
+
+    /// Returns the result of a query if it is in memory or among the results of earlier lookups.
+    pub(crate) fn known_entry(&self, query: Query, found: Option<&FoundEntries>) -> Option<Entry> {
+        let in_memory = query.find_in_memory(&self.offset_index, &self.time_index);
+        in_memory.or_else(|| found?.get(self.base_offset, query))
+    }
+
+    /// Leaves large indexes to the page cache.
+    pub(crate) fn unload_large_indexes(&mut self) {
+        if !self.is_pinned {
+            self.offset_index.unload_if_large();
+            self.time_index.unload_if_large();
+        }
+    }
+
+    /// Returns whether the segment has an open file or index entries in memory.
+    pub(crate) const fn holds_resources(&self) -> bool {
+        self.file.get().is_some()
+            || self.offset_index.holds_resources()
+            || self.time_index.holds_resources()
+    }
+
+    /// Returns whether an operation on the segment's indexes, blocks or descriptor is in flight.
+    pub(crate) const fn is_busy(&self) -> bool {
+        self.is_loading
+            || self.is_flushing
+            || self.reservation.is_busy()
+            || matches!(self.file, LazyFile::Opening)
+    }
+
+    /// Returns whether the segment holds nothing and needs no work.
+    const fn is_at_rest(&self) -> bool {
+        !(self.holds_resources()
+            || self.is_busy()
+            || self.is_unsynced()
+            || self.is_index_unsynced
+            || self.is_pinned
+            || self.quarantined_from.is_some())
+    }
+
+    /// Frees the indexes and closes the files of a sealed segment, as far as no work needs them.
+    fn release(&mut self) {
+        if self.is_pinned || self.is_loading {
+            return;
+        }
+
+        self.offset_index.unload();
+        self.time_index.unload();
+        let is_trimmed = !self.reservation.is_busy() && self.reservation.end() <= self.bytes;
+        if is_trimmed && !self.is_unsynced() && self.file.get().is_some() {
+            self.file = LazyFile::Closed;
+        }
     }
 
     /// Returns whether the segment has unsynced data or an unsynced truncation.

@@ -47,18 +47,15 @@ impl Cleanable {
     pub(crate) fn of(log: &Log, now: Now) -> Option<Self> {
         let first_dirty = log.first_dirty_offset();
         let stable = log.last_stable_offset();
-        let mut clean_bytes = 0;
+        let first = log.segments().index_of(first_dirty);
+        let clean_bytes = log.size_bytes() - log.segments().bytes_from(first);
         let mut dirty_bytes = 0;
         let mut end = first_dirty;
         let mut earliest = i64::MAX;
 
-        for index in 0..log.segments().active_index() {
+        for index in first..log.segments().active_index() {
             let segment = &log.segments()[index];
             let segment_end = log.segment_end(index);
-            if segment_end <= first_dirty {
-                clean_bytes += segment.bytes;
-                continue;
-            }
             if segment_end > stable
                 || segment.is_unsynced()
                 || is_too_young(&log.spec().config, now, segment)

@@ -23,8 +23,7 @@ use crate::in_flight::is_exhausted;
 use crate::log::Log;
 use crate::log::append::space::SPACE_RETRY_MS;
 use crate::segment::{
-    LOG_SUFFIX, LazyFile, OFFSET_INDEX_SUFFIX, Segment, TIME_INDEX_SUFFIX, cleaned_name, file_name,
-    swap_name,
+    LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment, TIME_INDEX_SUFFIX, cleaned_name, file_name, swap_name,
 };
 
 /// The suffixes of the files to rename. Renaming the last one commits the swap.
@@ -154,18 +153,12 @@ impl Compaction {
         let first = log.segments().position(base).expect("no segment is deleted during a swap");
         let range = first..first + count;
 
-        let is_busy = |segment: &Segment| {
-            segment.is_loading
-                || segment.is_flushing
-                || segment.reservation.is_busy()
-                || matches!(segment.file, LazyFile::Opening)
-        };
         let bases = log.segments()[range.clone()].iter().map(|segment| segment.base_offset);
         assert!(
             bases.eq(target.sources.iter().copied()),
             "nothing comes between a group's segments"
         );
-        if log.segments()[range.clone()].iter().any(is_busy) {
+        if log.segments()[range.clone()].iter().any(Segment::is_busy) {
             return false;
         }
 

@@ -6,16 +6,26 @@ use millrace_io::Mono;
 #[derive(Debug)]
 pub(crate) struct Activity {
     last_used: Mono,
+    /// When the timer last released unused sealed segments.
+    last_release: Mono,
     has_appended: bool,
 }
 
 impl Activity {
     pub(crate) const fn new(now: Mono) -> Self {
-        Self { last_used: now, has_appended: false }
+        Self { last_used: now, last_release: now, has_appended: false }
     }
 
     pub(crate) const fn last_used(&self) -> Mono {
         self.last_used
+    }
+
+    pub(crate) const fn last_release(&self) -> Mono {
+        self.last_release
+    }
+
+    pub(crate) const fn record_release(&mut self, now: Mono) {
+        self.last_release = now;
     }
 
     pub(crate) const fn has_appended(&self) -> bool {

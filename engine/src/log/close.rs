@@ -58,7 +58,7 @@ impl Log {
         if self.segments.active().max_timestamp.is_some() {
             self.segments.active_mut().index_time();
         }
-        for base in self.segments.base_offsets() {
+        for base in self.segments.working_bases() {
             self.flush_indexes(base, ops);
             self.maybe_trim(base, ops);
         }

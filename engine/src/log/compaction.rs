@@ -12,6 +12,7 @@ use crate::compaction::state::{
 };
 use crate::event::LogEvent;
 use crate::in_flight::{Outcome, Pending};
+use crate::log::index_loading::OPEN_SEGMENTS_MAX;
 use crate::log::{Log, MoveState, Phase};
 use crate::segment::Segment;
 
@@ -190,6 +191,7 @@ impl Log {
         let base = segment.base_offset;
         let end = self.segment_end(range.end - 1);
         self.reader.forget_walks(base, end);
+        self.forget_lookups(base);
         self.aborted.retain_within(base..end, markers);
 
         let old = self.segments.replace(range, segment);
@@ -214,6 +216,7 @@ impl Log {
         if let Some(segment) = self.segments.find_mut(base) {
             segment.is_pinned = false;
         }
+        self.segments.release_unused(self.activity.last_used(), OPEN_SEGMENTS_MAX);
 
         // The next sync makes the renames durable. Recovery does not depend on that.
         self.sync.mark_directory_dirty();

@@ -1,14 +1,19 @@
-//! Releases the open files, loaded indexes and buffers of an idle log.
+//! Releases the open files, loaded indexes and buffers of an idle log, and those of the sealed
+//! segments that a busy log no longer uses.
 
-use millrace_io::{Now, Op, Token};
+use millrace_io::{Mono, Now, Op, Token};
 
 use crate::in_flight::Pending;
 use crate::log::append::storage::Storage;
-use crate::log::{Log, Phase};
+use crate::log::index_loading::OPEN_SEGMENTS_MAX;
+use crate::log::{Log, MoveState, Phase};
 use crate::segment::{LazyFile, Segment};
 
 /// The idle time in milliseconds after which a log closes its files and frees memory.
 pub(crate) const IDLE_MS: u64 = 30_000;
+
+/// The interval in milliseconds at which unused sealed segments are released.
+const RELEASE_INTERVAL_MS: u64 = 5_000;
 
 /// When file descriptors are scarce, a log is synced after this many idle milliseconds.
 pub(crate) const SHED_IDLE_MS: u64 = 500;
@@ -42,6 +47,9 @@ impl Log {
             return None;
         }
         let pending = self.in_flight_ops.get(token)?;
+        if matches!(pending, Pending::IndexLookup(_)) {
+            return Some(OpenPurpose::Read);
+        }
         let Pending::SegmentOpened { base } = *pending else {
             return Some(OpenPurpose::Maintenance);
         };
@@ -68,20 +76,52 @@ impl Log {
         !self.is_running() && !self.in_flight_ops.is_empty()
     }
 
-    /// Returns whether the log holds resources that it would release when idle.
-    pub(super) fn holds_resources(&self) -> bool {
-        let holds_resources = |segment: &Segment| {
-            segment.file.get().is_some()
-                || segment.offset_index.memory_bytes() > 0
-                || segment.time_index.memory_bytes() > 0
-        };
-        self.reader.holds_resources()
+    /// Returns when [`Self::maybe_release`] has work, if the log holds any resources.
+    #[inline]
+    pub(super) fn release_deadline(&self) -> Option<Mono> {
+        let idle_at = self.activity.last_used().plus_ms(IDLE_MS);
+        if self.segments.has_sealed_resources() {
+            return Some(idle_at.min(self.activity.last_release().plus_ms(RELEASE_INTERVAL_MS)));
+        }
+
+        let holds_resources = self.reader.holds_resources()
             || self.aborted.holds_resources()
-            || self.segments.iter().any(holds_resources)
+            || self.segments.active().holds_resources();
+        holds_resources.then_some(idle_at)
+    }
+
+    /// Releases everything if the log is idle, and otherwise its unused sealed segments.
+    pub(super) fn maybe_release<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        if !self.is_running() || self.release_deadline().is_none_or(|due| now.mono < due) {
+            return;
+        }
+
+        self.activity.record_release(now.mono);
+        if now.mono >= self.activity.last_used().plus_ms(IDLE_MS) {
+            return self.become_idle(now, ops);
+        }
+
+        // Entries whose flush has failed would otherwise stay in memory while the log is busy.
+        if self.storage == Storage::Healthy && self.move_state != MoveState::Paused {
+            self.flush_sealed_indexes(ops);
+        }
+        self.release_unused_segments(now);
+    }
+
+    /// Frees the indexes and closes the files of the sealed segments that nothing is using.
+    pub(super) fn release_unused_segments(&mut self, now: Now) {
+        // Recovery needs the files that it has scanned.
+        if !self.is_running() {
+            return;
+        }
+
+        // A job on a slow disk must keep its segment, however long ago it began.
+        let now = if self.reader.is_busy() { self.activity.last_used() } else { now.mono };
+        self.segments.release_unused(now, OPEN_SEGMENTS_MAX);
     }
 
     /// Flushes indexes, closes files and frees memory, which leaves little more than the struct.
-    pub(super) fn become_idle<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+    fn become_idle<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         // Resources that wait for a sync or flush are released by a later call.
         self.activity.record_use(now.mono);
         if !self.appender.is_idle() || self.reader.is_busy() || !self.held.is_empty() {
@@ -89,24 +129,24 @@ impl Log {
         }
 
         let is_unsynced =
-            self.offsets.has_unsynced() || self.segments.iter().any(Segment::is_unsynced);
+            self.offsets.has_unsynced() || self.segments.working_set().any(Segment::is_unsynced);
         if is_unsynced {
             self.sync.request();
             self.maybe_sync(now, ops);
         }
 
         self.maybe_write_epochs(ops);
-        for base in self.segments.base_offsets() {
+        for base in self.segments.working_bases() {
             self.flush_indexes(base, ops);
             if !is_unsynced {
                 self.maybe_trim(base, ops);
             }
         }
 
-        for segment in &mut self.segments {
+        self.segments.update_working_set(|segment| {
             // A pinned segment cannot be reopened, because compaction is still renaming its files.
             if segment.is_pinned {
-                continue;
+                return;
             }
             let is_syncing = is_unsynced || segment.is_unsynced();
             if !is_syncing && !segment.reservation.is_reserving() && segment.file.get().is_some() {
@@ -116,13 +156,14 @@ impl Log {
                 segment.offset_index.unload();
                 segment.time_index.unload();
             }
-        }
+        });
 
         self.appender.shrink();
         self.held.reset();
         self.prefetcher.shrink();
         self.reader.shrink();
         self.unload_aborted();
+        self.segments.shrink_working_set();
         self.events.shrink_to_fit();
     }
 
@@ -144,17 +185,19 @@ impl Log {
             self.sync.request();
         }
 
-        let active = self.segments.active_index();
-        for (index, segment) in self.segments.iter_mut().enumerate() {
+        let active = self.segments.active().base_offset;
+        self.segments.update_working_set(|segment| {
+            segment.offset_index.close_file();
+
             let is_busy = segment.is_pinned
                 || segment.reservation.is_busy()
                 || segment.is_loading
                 || segment.is_unsynced()
-                || (index == active && !is_quiet);
+                || (segment.base_offset == active && !is_quiet);
             // A file that a reader shares would stay open, and the next use would open it twice.
             if !is_busy && segment.file.get().is_some_and(|file| !file.is_shared()) {
                 segment.file = LazyFile::Closed;
             }
-        }
+        });
     }
 }

@@ -25,7 +25,7 @@ use crate::segment::file_name;
 impl Log {
     /// Returns the recovery point: the offset below which records and indexes are durable.
     pub fn recovery_point(&self) -> Offset {
-        let unsynced = self.segments.iter().find(|segment| segment.is_index_unsynced);
+        let unsynced = self.segments.working_set().find(|segment| segment.is_index_unsynced);
         unsynced.map_or(self.offsets.durable(), |segment| {
             segment.base_offset.min(self.offsets.durable())
         })
@@ -66,7 +66,7 @@ impl Log {
 
     /// Retries the index flushes of sealed segments that failed on a full disk.
     pub(super) fn flush_sealed_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        let unsynced = self.segments.iter().filter(|segment| segment.is_index_unsynced);
+        let unsynced = self.segments.working_set().filter(|segment| segment.is_index_unsynced);
         let bases: Vec<Offset> = unsynced.map(|segment| segment.base_offset).collect();
         for base in bases {
             self.flush_indexes(base, ops);
@@ -124,7 +124,7 @@ impl IndexFlush {
                 ops.push(Op::Truncate { token, file, length: u64::from(stored) });
             }
             Ordering::Equal => self.write(log, file, ops),
-            // The file lacks entries. Loading it detects that and rebuilds the index.
+            // The file lacks entries. Reading it detects that and rebuilds the index.
             Ordering::Less => {
                 let is_unsynced = segment.is_index_unsynced;
                 self.end(log, ops);
@@ -212,6 +212,7 @@ impl IndexFlush {
             IndexKind::Offset => segment.offset_index.end_flush(result.is_ok()),
             IndexKind::Time => segment.time_index.end_flush(result.is_ok()),
         }
+        segment.unload_large_indexes();
 
         if result.is_ok() {
             self.maybe_sync(log, file, ops);

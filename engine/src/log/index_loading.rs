@@ -1,4 +1,4 @@
-//! Loads a segment's indexes into memory, or rebuilds them from the batches.
+//! Loads a segment's indexes into memory if they are small, and rebuilds invalid ones from the batches.
 //!
 //! Retention may delete the segment at any step. Its load or rebuild then ends without a result.
 
@@ -12,11 +12,11 @@ use crate::index::rebuild::Rebuild;
 use crate::index::{TimeEntry, valid_offset_bytes, valid_time_bytes};
 use crate::log::Log;
 use crate::log::recovery::scan::{ScanStep, ScannedBatch, Scanner};
-use crate::segment::{LazyFile, MaxTimestamp, Segment, file_name};
+use crate::segment::{MaxTimestamp, Segment, file_name};
 
-/// The maximum number of sealed segments per log whose indexes stay in memory.
+/// The number of sealed segments without a reader that a log keeps when it loads other indexes.
 pub const LOADED_SEGMENTS_MAX: usize = 4;
-/// The maximum number of sealed segments per log whose files stay open.
+/// The number of sealed segments without a reader that a log keeps when it opens another file.
 pub const OPEN_SEGMENTS_MAX: usize = 8;
 /// The size in bytes of the largest index file that is read. Kafka's default size is 10 MiB.
 const INDEX_FILE_BYTES_MAX: u32 = 256 << 20;
@@ -74,54 +74,31 @@ impl Log {
             }
             (_, false, _) => self.begin_rebuild(base, ops),
             (IndexKind::Time, true, _) => self.read_index(base, IndexKind::Offset, ops),
-            (IndexKind::Offset, true, _) => self.end_loading(base, ops),
+            (IndexKind::Offset, true, _) => {
+                let last = segment.time_index.last_entry();
+                self.end_loading(base, last, ops);
+            }
         }
     }
 
-    /// Finishes loading once both indexes are in memory.
-    fn end_loading<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
+    /// Finishes loading. `last` is the last entry of the time index.
+    pub(super) fn end_loading<M>(
+        &mut self,
+        base: Offset,
+        last: Option<TimeEntry>,
+        ops: &mut Vec<Op<M>>,
+    ) {
         if let Some(segment) = self.segments.find_mut(base) {
             segment.is_loading = false;
             if segment.max_timestamp.is_none() {
-                let last = segment.time_index.last_entry();
                 segment.max_timestamp =
                     Some(last.map_or(MaxTimestamp::NONE, |entry| entry_timestamp(segment, entry)));
                 segment.time_indexed = last.map_or(NO_TIMESTAMP, |entry| entry.timestamp);
             }
         }
 
-        self.unload_others(base);
         self.drive_jobs(ops);
-    }
-
-    /// Unloads the least recently used segments, to limit memory and file descriptors. The active
-    /// segment and the one at `base` are exempt.
-    fn unload_others(&mut self, base: Offset) {
-        let active = self.segments.active_index();
-        let mut by_last_use: Vec<(u32, usize)> = self.segments[..active]
-            .iter()
-            .enumerate()
-            .filter(|(_, segment)| segment.base_offset != base)
-            .map(|(index, segment)| (segment.last_use, index))
-            .collect();
-        by_last_use.sort_unstable_by(|a, b| b.cmp(a));
-
-        for (rank, (_, index)) in by_last_use.into_iter().enumerate() {
-            let segment = &mut self.segments[index];
-            if segment.is_pinned {
-                continue;
-            }
-
-            // The segment at `base` is not ranked, but counts towards both limits.
-            if rank + 1 >= LOADED_SEGMENTS_MAX && !segment.is_loading {
-                segment.offset_index.unload();
-                segment.time_index.unload();
-            }
-            let is_synced = !segment.is_unsynced();
-            if rank + 1 >= OPEN_SEGMENTS_MAX && is_synced && segment.file.get().is_some() {
-                segment.file = LazyFile::Closed;
-            }
-        }
+        self.segments.release_unused(self.activity.last_used(), LOADED_SEGMENTS_MAX);
     }
 
     /// Rebuilds a segment's indexes regardless of what their files contain.
@@ -259,6 +236,8 @@ impl Log {
         segment.time_index = built.time_index;
         segment.is_loading = false;
         segment.is_index_unsynced |= !is_active;
+        self.segments.on_timestamp_changed(base);
+        self.forget_lookups(base);
 
         self.flush_indexes(base, ops);
         self.drive_jobs(ops);

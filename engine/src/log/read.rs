@@ -3,7 +3,7 @@
 //! ```text
 //!  offset ─▶ segment ─▶ recent batches (exact, in memory) ──────────────────────▶ ReadPlan
 //!                   └─▶ sparse index ─▶ read a few KiB, walk batch headers ─┬───▶ ReadPlan
-//!                        (loaded once)                                      └─ cold: Prefetch ─┘
+//!                        (a small read)                                     └─ cold: Prefetch ─┘
 //! ```
 //!
 //! A fetch at the tail finds its batch in the ring of recent batches and needs no I/O. Any other
@@ -26,6 +26,7 @@ use millrace_io::{FileRef, IoError, Now, Op};
 use crate::Offset;
 use crate::batch::BatchHeader;
 use crate::event::LogEvent;
+use crate::index::search::{Entry, Query};
 use crate::legacy::stored_header;
 use crate::log::read::jobs::{Goal, Job, Step};
 use crate::log::read::range::SegmentView;
@@ -77,7 +78,7 @@ impl Log {
             return None;
         }
 
-        let view = SegmentView::new(self, index);
+        let view = SegmentView::new(self, index, None);
         let end = view.read_end(request, first_batch)?;
         let outcome = match view.read_length(request, first_batch, end) {
             Some(length) => {
@@ -94,7 +95,6 @@ impl Log {
 
         self.activity.record_use(now.mono);
         self.record_read();
-        self.segments[index].last_use = self.reader.next_tick();
         Some(outcome)
     }
 
@@ -151,7 +151,7 @@ impl Log {
     pub(super) fn drive_jobs<M>(&mut self, ops: &mut Vec<Op<M>>) {
         let jobs = self.reader.take_jobs();
         for mut job in jobs {
-            if job.is_waiting {
+            if job.is_waiting || job.needs_prefetch && self.prefetcher.is_saturated() {
                 self.reader.park(job);
                 continue;
             }
@@ -175,15 +175,30 @@ impl Log {
     /// Returns the segment's file if it is open and holds all written data. Otherwise it starts the
     /// necessary I/O.
     pub(super) fn file_of<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) -> Option<FileRef> {
-        let tick = self.reader.next_tick();
-        let segment = self.segments.get_mut(index)?;
-        segment.last_use = tick;
+        let file = self.segments.get(index)?.file.get().cloned();
+        self.segments.record_read(index, self.activity.last_used(), true);
 
-        let Some(file) = segment.file.get().cloned() else {
+        let Some(file) = file else {
             self.open_segment(index, ops);
             return None;
         };
         if self.ensure_readable(index, ops) { Some(file) } else { None }
+    }
+
+    /// Continues job `id` with the result of its lookup in an index of the segment at `base`.
+    pub(super) fn on_job_found<M>(
+        &mut self,
+        id: u32,
+        base: Offset,
+        query: Query,
+        entry: Entry,
+        ops: &mut Vec<Op<M>>,
+    ) {
+        let Some(mut job) = self.reader.resume_job(id) else { return };
+
+        job.found.insert(base, query, entry);
+        let step = job.drive(self, ops);
+        self.end_step(job, step);
     }
 
     /// Passes the bytes that job `id` has read to its scan. If their segment is gone, the job

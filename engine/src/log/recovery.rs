@@ -245,6 +245,10 @@ impl Log {
         report.log_end = self.offsets.log_end();
         self.phase = Phase::Running;
 
+        self.segments.recount();
+        self.segments.update_working_set(Segment::unload_large_indexes);
+        self.segments.shrink_working_set();
+
         // The checkpoint does not record a compaction that was interrupted.
         let is_compacted = self.spec.config.cleanup_compact;
         let mapped_to = if is_compacted { self.segments.active().base_offset } else { Offset(0) };

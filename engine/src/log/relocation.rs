@@ -61,6 +61,7 @@ impl Log {
     pub fn try_freeze(&mut self) -> bool {
         let is_read = |pending: &Pending| {
             matches!(pending, Pending::JobRead { .. } | Pending::JobPrefetched { .. })
+                || matches!(pending, Pending::IndexLookup(lookup) if lookup.file.is_some())
         };
         let is_quiet = self.can_be_copied()
             && !self.in_flight_ops.any(|pending| !is_read(pending))
@@ -96,6 +97,7 @@ impl Log {
         for segment in &mut self.segments {
             segment.reservation.on_copied();
         }
+        self.segments.shrink_working_set();
         self.reader.forget_recent();
         self.set_hot_mark(self.offsets.written());
     }

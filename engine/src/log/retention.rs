@@ -123,7 +123,7 @@ impl Log {
 
     /// Deletes the segments that exceed `retention.ms` or `retention.bytes`.
     ///
-    /// If a segment's index has to be loaded first, the check resumes automatically afterwards.
+    /// If a segment's index has to be read first, the check resumes automatically afterwards.
     pub fn enforce_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.expire_discarded(now, ops);
         if !matches!(self.phase, Phase::Running) || !self.spec.config.cleanup_delete {
@@ -172,13 +172,13 @@ impl Log {
     /// Resumes a retention check that was waiting for an index or a sync.
     pub(super) fn maybe_resume_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         let is_loading = |segment: &Segment| segment.is_loading || segment.is_flushing;
-        if self.deletions.is_retention_waiting && !self.segments.iter().any(is_loading) {
+        if self.deletions.is_retention_waiting && !self.segments.working_set().any(is_loading) {
             self.enforce_retention(now, ops);
         }
     }
 
     /// Counts the leading segments that are older than `retention_ms`. A timestamp after
-    /// `latest_ms` is ignored. At an unknown timestamp it stops, and starts loading the index.
+    /// `latest_ms` is ignored. At an unknown timestamp it stops, and starts reading the index.
     pub(super) fn expired_count<M>(
         &mut self,
         now: Now,
@@ -267,11 +267,11 @@ impl Log {
     pub(super) fn delete_oldest_segments<M>(&mut self, count: usize, ops: &mut Vec<Op<M>>) {
         self.maybe_mark_start(ops);
 
-        let segment_ends = self.segments.iter().skip(1).map(|segment| segment.base_offset);
+        let segment_ends =
+            self.segments.iter().skip(1).take(count).map(|segment| segment.base_offset);
         let segment_ends =
             segment_ends.take_while(|end| self.deletions.start_marker.allows_deletion_below(*end));
-        let deletable = segment_ends.take_while(|end| *end <= self.snapshots.stored_end()).count();
-        let count = count.min(deletable);
+        let count = segment_ends.take_while(|end| *end <= self.snapshots.stored_end()).count();
         if count == 0 {
             return;
         }

@@ -99,6 +99,7 @@ impl Log {
             "a segment starts where the last one ends, or behind a gap"
         );
 
+        self.release_unused_segments(now);
         self.seal_active(ops);
         let mut segment = Segment::empty(base, now.wall.0);
         segment.file = LazyFile::Open(file);
@@ -309,6 +310,9 @@ impl Log {
 
         self.advance_rebuilds(ops);
         self.drive_jobs(ops);
+        if !is_active {
+            self.release_unused_segments(now);
+        }
     }
 
     pub(super) fn on_metadata_file_written(&mut self, result: Result<(), IoError>) {

@@ -83,10 +83,10 @@ impl Log {
             ops.push(Op::SyncDir { token, path: self.spec.dir.clone() });
         }
 
-        for segment in &mut self.segments {
-            let Some(file) = segment.file.get().cloned() else { continue };
+        self.segments.update_working_set(|segment| {
+            let Some(file) = segment.file.get().cloned() else { return };
             if !segment.is_unsynced() {
-                continue;
+                return;
             }
 
             segment.is_truncated = false;
@@ -95,7 +95,7 @@ impl Log {
             let bytes = segment.bytes;
             let token = self.in_flight_ops.register(Pending::Synced { base, bytes });
             ops.push(Op::Sync { token, file });
-        }
+        });
         self.maybe_end_sync();
     }
 
@@ -169,8 +169,11 @@ impl Log {
     /// them.
     fn open_unsynced_files<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         let needs_open = |segment: &Segment| segment.is_unsynced() && segment.file.get().is_none();
-        let waiting: Vec<usize> =
-            (0..self.segments.len()).filter(|index| needs_open(&self.segments[*index])).collect();
+        let waiting: Vec<usize> = self
+            .segments
+            .working_indexes()
+            .filter(|index| needs_open(&self.segments[*index]))
+            .collect();
         for index in &waiting {
             self.open_segment(*index, ops);
         }

@@ -13,7 +13,6 @@ use std::path::PathBuf;
 use millrace_io::{FileRef, Now, Op};
 
 use crate::Offset;
-use crate::builder::NO_TIMESTAMP;
 use crate::in_flight::Pending;
 use crate::log::Log;
 use crate::log::append::storage::Storage;
@@ -57,7 +56,6 @@ impl Log {
     pub fn backlog(&self, now: Now, offset: Offset) -> Backlog {
         let index = self.segments.index_of(offset);
         let segment = &self.segments[index];
-        let later = &self.segments[index + 1..];
         let segment_end = self.segment_end(index);
         let offset_count = segment.relative(segment_end);
         let remaining = offset_count.saturating_sub(segment.relative(offset));
@@ -66,8 +64,8 @@ impl Log {
             segment_end,
             newest_ms: segment.newest_ms(now.wall.0),
             segment_bytes: segment.bytes * u64::from(remaining) / u64::from(offset_count.max(1)),
-            later_segments: later.len(),
-            later_bytes: later.iter().map(|segment| segment.bytes).sum(),
+            later_segments: self.segments.active_index() - index,
+            later_bytes: self.segments.bytes_from(index + 1),
         }
     }
 
@@ -95,18 +93,17 @@ impl Log {
             return None;
         }
         let file = self.file_of(index, ops)?;
-        if !self.segments[index].is_indexed() {
-            self.load_indexes(index, ops);
-            return None;
-        }
+        let position = self.upload_position(index, from, ops)?;
         if !self.load_aborted(ops) || !self.aborted.is_known_at(from) {
             return None;
         }
 
+        // The upload has its own reference to the file.
+        self.segments.record_read(index, now.mono, false);
         let segment = &self.segments[index];
         Some(UploadSource {
             file,
-            position: segment.offset_index.position_before(segment.relative(from)).into(),
+            position,
             length: segment.bytes,
             end: end.min(self.segment_end(index)),
             aborted: self.aborted.within(from..end),
@@ -125,13 +122,9 @@ impl Log {
         self.segments[0].path(&self.spec.dir, SNAPSHOT_SUFFIX)
     }
 
-    /// Returns the largest local timestamp, or `None` while an index is loaded to find it.
+    /// Returns the largest local timestamp, or `None` while an index is read to find it.
     pub fn largest_timestamp<M>(&mut self, ops: &mut Vec<Op<M>>) -> Option<i64> {
-        let mut largest = NO_TIMESTAMP;
-        for index in 0..self.segments.len() {
-            largest = self.max_timestamp_of(index, ops)?.timestamp.max(largest);
-        }
-        Some(largest)
+        self.max_timestamp_from(0, ops)
     }
 
     /// Returns the end of the segments that exceed local retention, if any do.

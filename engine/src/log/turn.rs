@@ -8,7 +8,6 @@ use millrace_io::{Completion, Mono, Now, Op};
 use crate::event::LogEvent;
 use crate::in_flight::{Outcome, Pending};
 use crate::log::append::storage::Storage;
-use crate::log::idle::IDLE_MS;
 use crate::log::{Log, MoveState, Phase};
 
 impl Log {
@@ -100,6 +99,7 @@ impl Log {
             Pending::IndexRead { base, kind } => {
                 self.on_index_read(base, kind, outcome.read(), ops);
             }
+            Pending::IndexLookup(lookup) => self.on_lookup_step(lookup, outcome, ops),
             Pending::Rebuild { base } => self.on_rebuild_read(base, outcome.read(), ops),
             Pending::TxnIndex(step) => self.on_txn_index(now, step, outcome, ops),
             Pending::JobRead { job } => self.on_job_read(job, outcome.read(), ops),
@@ -144,11 +144,7 @@ impl Log {
             Storage::Full { retry_at } => Some(retry_at),
             Storage::Healthy | Storage::Truncating { .. } | Storage::Probing { .. } => None,
         };
-        let idle = if self.holds_resources() {
-            Some(self.activity.last_used().plus_ms(IDLE_MS))
-        } else {
-            None
-        };
+        let idle = self.release_deadline();
         let swap = self.compaction.as_ref().and_then(|run| run.retry_at());
         let sync = if self.sync.is_running() { None } else { self.sync.retry_at() };
         let write = self.held.flush_deadline().or_else(|| self.sync_deadline());
@@ -165,9 +161,7 @@ impl Log {
         self.remove_due_files(now, ops);
         self.resume_swap(now, ops);
         self.end_turn(now, ops);
-        if self.holds_resources() && now.mono >= self.activity.last_used().plus_ms(IDLE_MS) {
-            self.become_idle(now, ops);
-        }
+        self.maybe_release(now, ops);
     }
 
     /// Ends a turn. It submits the queued batches if no write is in flight, and starts any roll or

@@ -8,6 +8,7 @@
     reason = "tests"
 )]
 
+mod aged;
 mod committed;
 mod compaction;
 mod costs;

@@ -40,6 +40,9 @@ pub(crate) struct Rig {
     /// The number of operations that fsync.
     pub(crate) syncs: usize,
     pub(crate) prefetches: usize,
+    pub(crate) opens: usize,
+    /// The bytes that the log has read.
+    pub(crate) read_bytes: usize,
 }
 
 /// The immediate outcome of an append, and the ticket under which its result will be reported.
@@ -89,6 +92,8 @@ impl Rig {
             written_back: Vec::new(),
             syncs: 0,
             prefetches: 0,
+            opens: 0,
+            read_bytes: 0,
         };
 
         rig.settle();
@@ -115,6 +120,7 @@ impl Rig {
                 }
                 Op::Sync { .. } | Op::SyncDir { .. } | Op::WriteWhole { .. } => self.syncs += 1,
                 Op::Prefetch { .. } => self.prefetches += 1,
+                Op::Open { .. } => self.opens += 1,
                 _ => {}
             }
         }
@@ -126,7 +132,12 @@ impl Rig {
                 Completion::Read { token: Token { owner: RIG, .. }, result } => {
                     self.last_read = Some(result.expect("the rig reads what it was promised"));
                 }
-                other => self.log.on_completion(now, other, &mut self.ops, &mut self.events),
+                other => {
+                    if let Completion::Read { result: Ok(bytes), .. } = &other {
+                        self.read_bytes += bytes.len();
+                    }
+                    self.log.on_completion(now, other, &mut self.ops, &mut self.events);
+                }
             }
             self.log.verify();
         }

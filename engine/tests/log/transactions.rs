@@ -150,7 +150,7 @@ fn after_a_crash_the_transaction_index_is_built_from_the_log() {
 }
 
 /// Builds a transactional batch with one record, whose key is `{producer}-{sequence}`.
-fn in_transaction(producer: i64, sequence: i32) -> ValidatedBatch {
+pub(crate) fn in_transaction(producer: i64, sequence: i32) -> ValidatedBatch {
     transactional_batch(producer, sequence, &format!("{producer}-{sequence}"), Some(&[7; 300]))
 }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use crate::Offset;
 use crate::batch::BatchHeader;
+use crate::index::lookup::FoundEntries;
 use crate::index::rebuild::Rebuild;
 use crate::log::read::request::{ReadError, ReadOutcome, ReadPlan, ReadRequest, TimestampOutcome};
 use crate::segment::Segment;
@@ -22,8 +23,6 @@ pub(crate) struct Reader {
     next_job: u32,
     /// The last batches in the active segment. They are contiguous, and end at the written end.
     recent: VecDeque<RecentBatch>,
-    /// A counter of reads, used to find the least recently used segment.
-    ticks: u32,
     /// The index rebuilds in progress.
     rebuilds: Vec<Rebuild>,
 }
@@ -70,6 +69,10 @@ pub(crate) struct Job {
     pub(crate) is_waiting: bool,
     /// Whether the header scan has jumped over corrupt data.
     pub(crate) has_skipped: bool,
+    /// The index entries that were read for the job.
+    pub(crate) found: FoundEntries,
+    /// Whether the job has had to wait for the capacity to prefetch.
+    pub(crate) needs_prefetch: bool,
     /// The result to return once the prefetch of its range has finished.
     pub(crate) prefetching: Option<ReadPlan>,
 }
@@ -106,7 +109,7 @@ pub(crate) enum Step {
 impl Reader {
     /// Creates a job with a new id, or returns `None` if too many are parked.
     #[inline]
-    pub(crate) const fn new_job(&mut self, ticket: u64, goal: Goal) -> Option<Job> {
+    pub(crate) fn new_job(&mut self, ticket: u64, goal: Goal) -> Option<Job> {
         if self.jobs.len() >= JOBS_MAX {
             return None;
         }
@@ -120,6 +123,8 @@ impl Reader {
             is_walk_stale: false,
             is_waiting: false,
             has_skipped: false,
+            found: FoundEntries::default(),
+            needs_prefetch: false,
             prefetching: None,
         })
     }
@@ -146,11 +151,11 @@ impl Reader {
         Some(job)
     }
 
-    /// Counts a read, and returns the value for `Segment::last_use`.
-    #[inline]
-    pub(crate) const fn next_tick(&mut self) -> u32 {
-        self.ticks = self.ticks.wrapping_add(1);
-        self.ticks
+    /// Discards the index entries that jobs have found in the segment at `base`.
+    pub(crate) fn forget_entries(&mut self, base: Offset) {
+        for job in &mut self.jobs {
+            job.found.forget(base);
+        }
     }
 
     pub(crate) fn add_rebuild(&mut self, rebuild: Rebuild) {

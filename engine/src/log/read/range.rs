@@ -4,6 +4,8 @@
 use millrace_io::{FileRef, Op};
 
 use crate::Offset;
+use crate::index::lookup::FoundEntries;
+use crate::index::search::{Entry, Query};
 use crate::log::Log;
 use crate::log::read::jobs::{BatchLocation, Job, Step, Walk};
 use crate::log::read::request::{ReadError, ReadOutcome, ReadPlan, ReadRequest};
@@ -20,7 +22,7 @@ impl Job {
         ops: &mut Vec<Op<M>>,
     ) -> Step {
         let index = log.segments.index_of(base);
-        match SegmentView::new(log, index).read_end(request, first_batch) {
+        match SegmentView::new(log, index, Some(&self.found)).read_end(request, first_batch) {
             Some(end) => self.plan_read(log, request, index, first_batch, end, ops),
             None => {
                 let walk = Walk {
@@ -54,7 +56,7 @@ impl Job {
             return Step::Wait;
         };
 
-        let view = SegmentView::new(log, index);
+        let view = SegmentView::new(log, index, None);
         let Some(length) = view.read_length(request, first_batch, end) else {
             let readable = log.segments[index].readable_end(first_batch.position);
             return Step::Read(if first_batch.position + first_batch.bytes > readable {
@@ -64,24 +66,40 @@ impl Job {
             });
         };
 
-        let plan = view.read_plan(request, file, first_batch, end, length);
-        if log.prefetcher.is_resident(&log.segments, index, first_batch)
-            || log.prefetcher.is_prefetched(log.activity.last_used(), &plan)
-        {
-            return Step::Read(ReadOutcome::Ready(plan));
+        // The index shows which aborted transactions begin after the range.
+        let range_end = first_batch.position + u64::from(length);
+        let segment_bytes = log.segments[index].bytes;
+        let needs_bound = request.skips_aborted
+            && log.aborted.holds_resources()
+            && range_end < segment_bytes
+            && view.recent_bound_at(range_end).is_none();
+        if needs_bound && self.find_entry(log, index, Query::Position(range_end), ops).is_none() {
+            return Step::Wait;
         }
 
-        let segment_bytes = log.segments[index].bytes;
-        self.is_waiting = log.prefetcher.maybe_prefetch(
-            self.id,
-            segment_bytes,
-            &plan,
-            &mut log.in_flight_ops,
-            ops,
-        );
-        if self.is_waiting {
-            self.prefetching = Some(plan);
+        let view = SegmentView::new(log, index, Some(&self.found));
+        let plan = view.read_plan(request, file, first_batch, end, length);
+        let now = log.activity.last_used();
+        let is_cached = log.prefetcher.is_resident(&log.segments, index, first_batch)
+            || log.prefetcher.is_prefetched(now, &plan);
+        self.needs_prefetch = !is_cached
+            && !log.prefetcher.maybe_prefetch(
+                self.id,
+                segment_bytes,
+                &plan,
+                &mut log.in_flight_ops,
+                ops,
+            );
+        if self.needs_prefetch {
+            return Step::Wait;
         }
+
+        log.segments.record_read(index, now, range_end < segment_bytes);
+        if is_cached {
+            return Step::Read(ReadOutcome::Ready(plan));
+        }
+        self.is_waiting = true;
+        self.prefetching = Some(plan);
         Step::Wait
     }
 }
@@ -90,6 +108,7 @@ impl Job {
 pub(super) struct SegmentView<'a> {
     log: &'a Log,
     segment: &'a Segment,
+    found: Option<&'a FoundEntries>,
     is_active: bool,
     /// The next segment's base offset, or the written end.
     end: Offset,
@@ -97,10 +116,11 @@ pub(super) struct SegmentView<'a> {
 
 impl<'a> SegmentView<'a> {
     #[inline]
-    pub(super) fn new(log: &'a Log, index: usize) -> Self {
+    pub(super) fn new(log: &'a Log, index: usize, found: Option<&'a FoundEntries>) -> Self {
         Self {
             log,
             segment: &log.segments[index],
+            found,
             is_active: log.segments.is_active(index),
             end: log.segment_end(index),
         }
@@ -121,13 +141,17 @@ impl<'a> SegmentView<'a> {
         }
 
         // The batch at this position ends at or before the limit, so all earlier data is below it.
-        let relative = segment.relative(request.limit).saturating_sub(1);
-        let below = u64::from(segment.offset_index.position_before(relative));
+        let below = segment.known_entry(self.limit_query(request), self.found)?.position();
         let wanted_end = position + u64::from(request.bytes_max).max(first_batch.bytes);
-        if !segment.is_indexed() || below < wanted_end {
+        if below < wanted_end {
             return None;
         }
         Some(below.min(segment.readable_end(position)))
+    }
+
+    /// Returns the query for the last indexed batch below the limit of a read.
+    pub(super) fn limit_query(&self, request: ReadRequest) -> Query {
+        Query::Offset(self.segment.relative(request.limit).saturating_sub(1))
     }
 
     /// Builds the result for `length` bytes of the segment, starting at `first_batch`. `end`
@@ -156,17 +180,23 @@ impl<'a> SegmentView<'a> {
     /// Returns a close upper bound on the offsets of the batches that start before `position` in
     /// the segment.
     fn offset_bound_at(&self, position: u64) -> Offset {
-        let segment = self.segment;
-        if self.is_active
-            && let Some(offset) = self.log.reader.recent_base_from(segment, position)
-        {
+        if let Some(offset) = self.recent_bound_at(position) {
             return offset;
         }
+        if position >= self.segment.bytes {
+            return self.end;
+        }
 
-        match segment.offset_index.entry_from(position) {
-            Some(entry) => segment.base_offset.plus(i64::from(entry.relative)),
+        let entry = self.segment.known_entry(Query::Position(position), self.found);
+        match entry.and_then(Entry::relative) {
+            Some(relative) => self.segment.base_offset.plus(i64::from(relative)),
             None => self.end,
         }
+    }
+
+    /// Like [`Self::offset_bound_at`], if a recent batch gives the bound.
+    fn recent_bound_at(&self, position: u64) -> Option<Offset> {
+        if self.is_active { self.log.reader.recent_base_from(self.segment, position) } else { None }
     }
 
     /// Returns the number of bytes to serve from `first_batch` on, or `None` if not even that

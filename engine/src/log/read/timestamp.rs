@@ -1,6 +1,6 @@
 //! Timestamp lookups, which find the first record with a timestamp at or above a target.
 //!
-//! A lookup checks each segment's largest timestamp in order, then the time index, then batch
+//! A lookup checks the segments' largest timestamps, then the time index, then batch
 //! headers. It decompresses only the batch that can contain the record. With LogAppendTime even
 //! that is unnecessary, because all records of a batch share one timestamp. Source: Kafka's
 //! `fetchOffsetByTimestamp`.
@@ -13,6 +13,8 @@ use crate::batch::{BatchHeader, TimestampType};
 use crate::builder::NO_TIMESTAMP;
 use crate::compression::CompressionError;
 use crate::in_flight::Pending;
+use crate::index::lookup::Requester;
+use crate::index::search::Query;
 use crate::legacy::is_header_truncated;
 use crate::log::read::jobs::{Goal, Job, Search, Step, Walk};
 use crate::log::read::request::{ReadError, TimestampOutcome, TimestampedOffset};
@@ -75,7 +77,7 @@ impl Log {
         }
     }
 
-    /// Returns the largest timestamp of segment `index`, or starts loading its index to find it.
+    /// Returns the largest timestamp of segment `index`, or starts reading its index to find it.
     pub(in crate::log) fn max_timestamp_of<M>(
         &mut self,
         index: usize,
@@ -83,9 +85,24 @@ impl Log {
     ) -> Option<MaxTimestamp> {
         let max_timestamp = self.segments[index].max_timestamp;
         if max_timestamp.is_none() {
-            self.load_indexes(index, ops);
+            self.begin_lookup(index, Query::Time(i64::MAX), Requester::MaxTimestamp, ops);
         }
         max_timestamp
+    }
+
+    /// Like [`Self::max_timestamp_of`], for all segments from `first` on.
+    pub(in crate::log) fn max_timestamp_from<M>(
+        &mut self,
+        first: usize,
+        ops: &mut Vec<Op<M>>,
+    ) -> Option<i64> {
+        // Segments below the log start remain only until their deletion can begin.
+        let known = if first == 0 { self.segments.running_max() } else { &[] };
+        let mut largest = known.last().map_or(NO_TIMESTAMP, |max| NO_TIMESTAMP.max(*max));
+        for index in first.max(known.len())..self.segments.len() {
+            largest = largest.max(self.max_timestamp_of(index, ops)?.timestamp);
+        }
+        Some(largest)
     }
 
     /// Completes a lookup with the worker thread's match, or continues with the next batch.
@@ -124,20 +141,15 @@ impl Job {
         let target = match search {
             Search::AtLeast(target) => target,
             Search::Largest => {
-                let mut largest = NO_TIMESTAMP;
-                for index in first..log.segments.len() {
-                    let Some(max) = log.max_timestamp_of(index, ops) else {
-                        return Step::Wait;
-                    };
-                    largest = largest.max(max.timestamp);
-                }
+                let Some(largest) = log.max_timestamp_from(first, ops) else { return Step::Wait };
                 // If no record has a timestamp, the first record matches.
                 largest
             }
         };
         self.goal = Goal::Timestamp(Search::AtLeast(target));
 
-        for index in first..log.segments.len() {
+        let older = log.segments.running_max().partition_point(|max| *max < target);
+        for index in first.max(older)..log.segments.len() {
             let Some(max) = log.max_timestamp_of(index, ops) else {
                 return Step::Wait;
             };
@@ -157,20 +169,18 @@ impl Job {
         target: i64,
         ops: &mut Vec<Op<M>>,
     ) -> Step {
-        if !log.segments[index].is_indexed() {
-            log.load_indexes(index, ops);
-            return Step::Wait;
-        }
-
-        let segment = &log.segments[index];
         // Records up to an entry's offset have at most its timestamp, and may equal it. The search
         // must therefore start from an entry strictly below the target.
-        let entry = segment.time_index.entry_before(target.saturating_sub(1));
-        let relative = entry.map_or(0, |entry| entry.relative);
-        let relative =
-            relative.max(segment.relative(log.offsets.log_start().max(segment.base_offset)));
-        let position = u64::from(segment.offset_index.position_before(relative));
-        let walk = Walk { segment: segment.base_offset, position, first_batch: None };
+        let query = Query::Time(target.saturating_sub(1));
+        let Some(entry) = self.find_entry(log, index, query, ops) else { return Step::Wait };
+
+        let segment = &log.segments[index];
+        let base = segment.base_offset;
+        let start = segment.relative(log.offsets.log_start());
+        let query = Query::Offset(entry.relative().unwrap_or(0).max(start));
+        let Some(entry) = self.find_entry(log, index, query, ops) else { return Step::Wait };
+
+        let walk = Walk { segment: base, position: entry.position(), first_batch: None };
         self.continue_walk(log, walk, ops)
     }
 

@@ -3,6 +3,7 @@
 use millrace_io::Op;
 
 use crate::in_flight::Pending;
+use crate::index::search::{Entry, Query};
 use crate::legacy::is_header_truncated;
 use crate::log::Log;
 use crate::log::read::jobs::{BatchLocation, Goal, Job, Step, Walk};
@@ -65,14 +66,11 @@ impl Job {
             return self.end_read(log, request, base, first_batch, ops);
         }
 
-        if !segment.is_indexed() {
-            log.load_indexes(index, ops);
-            return Step::Wait;
-        }
+        let base = segment.base_offset;
+        let query = Query::Offset(segment.relative(request.offset));
+        let Some(entry) = self.find_entry(log, index, query, ops) else { return Step::Wait };
 
-        let relative = segment.relative(request.offset);
-        let position = u64::from(segment.offset_index.position_before(relative));
-        let walk = Walk { segment: segment.base_offset, position, first_batch: None };
+        let walk = Walk { segment: base, position: entry.position(), first_batch: None };
         self.continue_walk(log, walk, ops)
     }
 
@@ -139,19 +137,46 @@ impl Job {
 
     /// Continues a scan that has met corrupt data at the next indexed batch, or fails the job.
     fn skip_corrupt_data<M>(&mut self, log: &mut Log, walk: Walk, ops: &mut Vec<Op<M>>) -> Step {
-        let segment = &log.segments[log.segments.index_of(walk.segment)];
         // Only a read that still seeks its first batch may skip, and only once. A timestamp lookup
         // could miss its record.
-        let may_skip = matches!(self.goal, Goal::Read(_))
-            && walk.first_batch.is_none()
-            && !self.has_skipped
-            && segment.is_indexed();
+        let may_skip =
+            matches!(self.goal, Goal::Read(_)) && walk.first_batch.is_none() && !self.has_skipped;
+        if !may_skip {
+            return self.goal.failed(ReadError::Corrupt);
+        }
 
-        if may_skip && let Some(entry) = segment.offset_index.entry_from(walk.position + 1) {
+        self.walk = Some(walk);
+        let index = log.segments.index_of(walk.segment);
+        let query = Query::Position(walk.position + 1);
+        let Some(entry) = self.find_entry(log, index, query, ops) else { return Step::Wait };
+
+        if let Entry::Offset(entry) = entry {
             self.has_skipped = true;
             return self.continue_walk(log, Walk { position: entry.position.into(), ..walk }, ops);
         }
         self.goal.failed(ReadError::Corrupt)
+    }
+
+    /// Completes a read whose first batch was found, or looks up its limit in the index. Returns
+    /// `None` if the limit is so close that the scan must continue to it.
+    fn try_end_read<M>(
+        &mut self,
+        log: &mut Log,
+        request: ReadRequest,
+        walk: Walk,
+        first_batch: BatchLocation,
+        ops: &mut Vec<Op<M>>,
+    ) -> Option<Step> {
+        let index = log.segments.index_of(walk.segment);
+        let view = SegmentView::new(log, index, Some(&self.found));
+        if let Some(end) = view.read_end(request, first_batch) {
+            return Some(self.plan_read(log, request, index, first_batch, end, ops));
+        }
+
+        // After a lookup, the scan resumes by finding the first batch again.
+        let query = view.limit_query(request);
+        self.walk = Some(Walk { first_batch: None, ..walk });
+        self.find_entry(log, index, query, ops).is_none().then_some(Step::Wait)
     }
 
     /// Scans the headers in `bytes` for the batch that contains the offset. If the limit is before
@@ -193,9 +218,8 @@ impl Job {
                     if header.base_offset >= request.limit {
                         return Step::Read(ReadOutcome::Empty);
                     }
-                    let view = SegmentView::new(log, log.segments.index_of(walk.segment));
-                    if view.read_end(request, first_batch).is_some() {
-                        return self.end_read(log, request, walk.segment, first_batch, ops);
+                    if let Some(step) = self.try_end_read(log, request, walk, first_batch, ops) {
+                        return step;
                     }
                 }
                 Some(first_batch) if header.base_offset >= request.limit => {

@@ -26,8 +26,15 @@ impl Log {
 
     /// Frees the entries, and keeps their counts for the next load.
     pub(in crate::log) fn unload_aborted(&mut self) {
+        if !self.aborted.holds_resources() {
+            return;
+        }
+
         for index in 0..self.segments.len() {
-            self.segments[index].abort_count = self.abort_count(index);
+            let count = self.abort_count(index);
+            if count != self.segments[index].abort_count {
+                self.segments[index].abort_count = count;
+            }
         }
         self.aborted.shrink();
     }

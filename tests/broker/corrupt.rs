@@ -237,6 +237,43 @@ fn last_segment(directory: &Path) -> PathBuf {
 const EAGER_SCRUB: [&str; 2] = ["--set", "millrace.scrub.interval.ms=100"];
 
 #[test]
+fn the_scrub_continues_its_pass_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = fill(dir.path(), "auto", "t");
+    let start = |rate: u32| {
+        let rate = format!("millrace.scrub.bytes.per.second={rate}");
+        let options = ["--set", "millrace.shards=1", "--set", &rate];
+        Broker::start(dir.path(), &[&EAGER_SCRUB[..], &options].concat())
+    };
+    let file = dir.path().join("millrace-scrub-0.progress");
+
+    let broker = start(500_000);
+    let mut stored = Vec::new();
+    wait_until("the progress is beyond the first segment", || {
+        stored = std::fs::read(&file).unwrap_or_default();
+        stored.get(20..28).is_some_and(|base| base != [0; 8])
+    });
+    assert!(broker.stop());
+    corrupt(&directory.join("00000000000000000000.log"), 5_000);
+
+    // A position within a batch, as after a compaction, must not count as corruption.
+    let mut shifted = stored[..44].to_vec();
+    shifted[28..36].copy_from_slice(&77_u64.to_be_bytes());
+    shifted.extend(millrace_engine::crc::crc32c(&shifted).to_be_bytes());
+
+    for content in [stored, shifted] {
+        std::fs::write(&file, content).unwrap();
+        let broker = start(2_000_000);
+
+        // Only the next pass returns to the first segment.
+        broker.wait_for_log("is corrupt at offset 0,");
+        assert!(broker.metric("millrace_scrub_passes_total") >= 1);
+        assert_eq!(broker.metric("millrace_segments_corrupt"), 1);
+        assert!(broker.stop());
+    }
+}
+
+#[test]
 fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
     let dir = tempfile::tempdir().unwrap();
     let (base, file) = old_segment(&fill(dir.path(), "auto", "t"));

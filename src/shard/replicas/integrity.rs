@@ -3,6 +3,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `scrub` | Verifies segments, and writes the repairs |
+//! | `progress` | Stores how far the scrub's pass has come |
 //! | `damage` | Lists the damaged segments, with the remedy for each |
 //! | `repair` | Fetches the batches of a repair from another replica |
 //! | `rebuild` | Copies a replica again if no repair helps |
@@ -10,6 +11,7 @@
 
 pub(super) mod damage;
 pub(super) mod losses;
+mod progress;
 pub(super) mod rebuild;
 mod repair;
 pub(super) mod scrub;

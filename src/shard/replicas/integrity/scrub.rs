@@ -12,12 +12,12 @@
 //! One segment is worked on at a time, with one operation in flight. A pass visits all segments
 //! once per `millrace.scrub.interval.ms`. A segment is verified ahead of the pass when it is
 //! quarantined, a reader is stuck in it or its log cannot be compacted. One that cannot be repaired
-//! is logged once and retried (`damage.rs`).
+//! is logged once and retried (`damage.rs`). A pass continues after a restart (`progress.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use millrace_engine::scrub::{CRC_MISMATCH, Damage, Repair, Scrub, SegmentExtent};
+use millrace_engine::scrub::{Boundary, CRC_MISMATCH, Damage, Repair, Scrub, SegmentExtent};
 use millrace_engine::segment::log_name;
 use millrace_engine::{BatchIter, BatchView, Log, Offset};
 use millrace_io::deadlines::Deadlines;
@@ -27,6 +27,7 @@ use millrace_replication::BrokerId;
 use tracing::{error, info};
 
 use super::damage::{Attempt, DamagedSegments, Remedy, STUCK_READS, SegmentKey};
+use super::progress::{Progress, ProgressFile};
 use crate::logging::target;
 use crate::shard::context::{Context, MessageBatch, PartitionId, TokenOwner};
 use crate::shard::network::Network;
@@ -56,6 +57,9 @@ pub(in crate::shard::replicas) struct Scrubber {
     /// Where the pass was interrupted to verify a suspect segment.
     paused: Option<(PartitionId, Scrub)>,
     pass_started: Option<Mono>,
+    progress: ProgressFile,
+    /// Where the pass has continued after a restart.
+    resumed: Option<(PartitionId, Boundary)>,
     /// Segments to verify first, by partition and base offset.
     suspects: BTreeSet<SegmentKey>,
     /// The last offset that each lagging follower was sent batches for, and how many times.
@@ -319,7 +323,7 @@ impl ScrubberMut<'_> {
     }
 
     /// Chooses a suspect, else a corrupt segment whose retry is due, else the pass's next segment.
-    fn next_job(&mut self, cx: &Context) -> Option<Job> {
+    fn next_job(&mut self, cx: &mut Context) -> Option<Job> {
         while let Some((id, base)) = self.state.suspects.pop_first() {
             if let Some(segment) =
                 self.partitions.get(id).and_then(|partition| partition.log.extent_from(base))
@@ -336,37 +340,71 @@ impl ScrubberMut<'_> {
     }
 
     /// Returns the next segment of the pass, and begins a new pass if one is due.
-    fn next_of_pass(&mut self, cx: &Context) -> Option<(PartitionId, Scrub)> {
-        let interval_ms = cx.settings.scrub_interval_ms;
-        let partitions = &*self.partitions;
-        let started = self.state.pass_started;
+    fn next_of_pass(&mut self, cx: &mut Context) -> Option<(PartitionId, Scrub)> {
+        let mut stored = None;
         if self.state.pass.is_empty() {
-            if started.is_some_and(|started| cx.now.mono < started.plus_ms(interval_ms)) {
+            let interval_ms = cx.settings.scrub_interval_ms;
+            let next_pass = self.state.pass_started.map(|started| started.plus_ms(interval_ms));
+            let is_due = next_pass.is_none_or(|next_pass| cx.now.mono >= next_pass);
+            if !is_due
+                || self.partitions.iter().next().is_none()
+                || !self.state.progress.ensure_read(cx)
+            {
                 return None;
             }
-            let mut pass: VecDeque<_> =
-                partitions.iter().map(|partition| (partition.id, Offset(0))).collect();
-            // Progress is not stored. A varying start keeps restarts from starving any partition.
-            let first = usize::try_from(cx.now.wall.0).unwrap_or(0).checked_rem(pass.len())?;
-            pass.rotate_left(first);
-            self.state.pass = pass;
-            self.state.pass_started = Some(cx.now.mono);
-            self.state.follower_reads.clear();
+
+            stored = self.state.progress.current();
+            self.begin_pass(cx, stored);
         }
 
         while let Some((id, offset)) = self.state.pass.pop_front() {
             if let Some(segment) =
-                partitions.get(id).and_then(|partition| partition.log.extent_from(offset))
+                self.partitions.get(id).and_then(|partition| partition.log.extent_from(offset))
             {
                 // The active segment grows, so the pass does not come back for its new batches.
                 let next = if segment.is_active { Offset(i64::MAX) } else { segment.end };
                 self.state.pass.push_front((id, next));
-                return Some((id, Scrub::new(segment)));
+                let resumed = stored.and_then(|stored| self.resume(stored, id, segment));
+                return Some((id, resumed.unwrap_or(Scrub::new(segment))));
             }
         }
 
+        self.state.progress.end_pass(cx);
         cx.counters.scrub_passes.add(1);
         None
+    }
+
+    /// Queues the partitions of a pass, without what the previous process has verified.
+    fn begin_pass(&mut self, cx: &Context, stored: Option<Progress>) {
+        let ids: BTreeSet<_> = self.partitions.iter().map(|partition| partition.id).collect();
+        let start = |id| match stored {
+            Some(stored) if id < stored.id => None,
+            Some(stored) if id == stored.id => Some((id, stored.base)),
+            Some(_) | None => Some((id, Offset(0))),
+        };
+
+        self.state.pass = ids.into_iter().filter_map(start).collect();
+        self.state.pass_started = Some(cx.now.mono);
+        self.state.follower_reads.clear();
+    }
+
+    /// Continues within a segment, if the previous process stopped there.
+    fn resume(
+        &mut self,
+        stored: Progress,
+        id: PartitionId,
+        segment: SegmentExtent,
+    ) -> Option<Scrub> {
+        let scrub = Scrub::at(segment, stored.boundary);
+        let is_within = (stored.id, stored.base) == (id, segment.base)
+            && stored.boundary.position <= segment.bytes;
+        // Known damage counts as repaired once the scrub reaches the segment's end.
+        if !is_within || self.is_repair(&Job::new(id, scrub)) {
+            return None;
+        }
+
+        self.state.resumed = Some((id, stored.boundary));
+        Some(scrub)
     }
 
     /// Opens the segment or reads its next piece, or ends the job.
@@ -441,6 +479,14 @@ impl ScrubberMut<'_> {
         network: &mut Network,
         completion: Completion<MessageBatch>,
     ) {
+        if self.state.progress.on_completion(cx, &completion) {
+            // The first pass waits for the stored progress.
+            if self.state.job.is_none() {
+                self.wake_in(cx, 0);
+            }
+            return;
+        }
+
         let Some(mut job) = self.state.job.take() else { return };
         if cx.is_stopping() {
             return;
@@ -491,11 +537,7 @@ impl ScrubberMut<'_> {
             }
             (Step::Verifying, Completion::Computed { result, .. }) => {
                 match result.ok().and_then(Computed::take::<Result<Scrub, Damage>>) {
-                    Some(Ok(scrub)) => {
-                        let bytes = job.scrub.read_bytes();
-                        self.throttle(cx, Job { scrub, ..job }, bytes);
-                    }
-                    Some(Err(damage)) => self.on_damage(cx, network, job, damage),
+                    Some(verified) => self.on_verified(cx, network, job, verified),
                     None => self.wake_in(cx, 0),
                 }
             }
@@ -503,6 +545,34 @@ impl ScrubberMut<'_> {
             (Step::Opening | Step::Reading, _) => self.wake_in(cx, 0),
             (step, completion) => self.on_repair_completion(cx, network, job, step, completion),
         }
+    }
+
+    /// Continues after a piece of the segment has been verified.
+    fn on_verified(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        job: Job,
+        verified: Result<Scrub, Damage>,
+    ) {
+        let segment = job.scrub.segment();
+        let start = (job.id, job.scrub.boundary());
+        let scrub = match verified {
+            Ok(scrub) => scrub,
+            // After a compaction or a truncation, the stored position may lie within a batch.
+            Err(_) if job.is_of_pass && self.state.resumed == Some(start) => {
+                self.state.resumed = None;
+                Scrub::new(segment)
+            }
+            Err(damage) => return self.on_damage(cx, network, job, damage),
+        };
+
+        if job.is_of_pass {
+            let progress = Progress { id: job.id, base: segment.base, boundary: scrub.boundary() };
+            self.state.progress.advance(cx, progress);
+        }
+        let bytes = job.scrub.read_bytes();
+        self.throttle(cx, Job { scrub, ..job }, bytes);
     }
 
     /// Waits as long as the rate demands for `bytes`. All shards share the rate.

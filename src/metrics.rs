@@ -15,6 +15,7 @@ pub(crate) mod host;
 pub mod latency;
 pub(crate) mod load;
 pub mod mirrors;
+pub(crate) mod producer_ids;
 pub mod published;
 pub mod quota_use;
 pub(crate) mod rejected;

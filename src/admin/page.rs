@@ -10,7 +10,7 @@ use millrace_uring::sys;
 use serde_json::{Value, json};
 
 use super::MetricSources;
-use super::process::number_after;
+use crate::metrics::host::number_after;
 use crate::metrics::topics::totals;
 
 pub(super) const PAGE: &str = concat!(

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use crate::metrics::host::number_after;
+
 /// `USER_HZ`, the unit of times in `/proc`. It is 100 on every supported architecture.
 const TICKS_PER_SECOND: u64 = 100;
 
@@ -32,11 +34,6 @@ impl ProcessUsage {
             parse(&text("/proc/self/stat"), &text("/proc/self/status"), &text("/proc/stat"));
         Self { open_fds, ..usage }
     }
-}
-
-/// Returns the number after `name` on the first line that starts with `name`.
-pub(super) fn number_after(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
 /// Parses the contents of `/proc/self/stat`, `/proc/self/status` and `/proc/stat`.

@@ -18,6 +18,7 @@ use crate::metrics::findings::ReplicaFault;
 use crate::metrics::group_lag::GroupLags;
 use crate::metrics::latency::{ApiLatency, StageLatency};
 use crate::metrics::mirrors::MirrorProgress;
+use crate::metrics::producer_ids::NewProducerIds;
 use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::rejected::Rejections;
@@ -143,6 +144,8 @@ macro_rules! counters {
             pub(crate) refused_topics: Published<Rejections>,
             /// The recent failed logins.
             pub(crate) failed_logins: Published<Rejections>,
+            /// The clients that have recently received producer ids.
+            pub(crate) new_producer_ids: Published<NewProducerIds>,
             /// The clients from which a request was arriving at the latest sample.
             pub(crate) receiving_from: Published<Vec<SocketAddr>>,
             /// The replicas that fail a check.
@@ -181,6 +184,7 @@ macro_rules! counters {
                     rejected: Published::default(),
                     refused_topics: Published::default(),
                     failed_logins: Published::default(),
+                    new_producer_ids: Published::default(),
                     receiving_from: Published::default(),
                     replica_faults: Published::default(),
                     dir_moves: Published::default(),
@@ -425,6 +429,10 @@ counters! {
     Gauge serving,
     /// Partitions of `__consumer_offsets` whose groups are being loaded.
     Gauge group_partitions_loading,
+    /// Producer ids that the replicas on this node track. An id counts once in each partition.
+    Gauge producer_ids,
+    /// New producer ids that this node has given to clients.
+    Counter producer_ids_assigned,
     /// Transactions that are open, or whose commit or abort markers are not all written yet.
     Gauge transactions_open,
     /// Transactions that were aborted because they timed out.

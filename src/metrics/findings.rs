@@ -1,4 +1,4 @@
-//! The checks that a node makes on itself: faults, hot shards, rejections, small batches, open listeners and filling disks.
+//! The checks that a node makes on itself: faults, hot shards, costly or rejected clients, open listeners, disks and memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::config::topic_config;
 use crate::metrics::counters::{Counter, Counters};
 use crate::metrics::rejected::RejectionKind;
 use crate::metrics::traffic::{BUSIEST_MAX, sent_rates, traffic};
-use crate::metrics::{filling, rejected, small_batches};
+use crate::metrics::{filling, host, producer_ids, rejected, small_batches};
 use crate::setup::Setup;
 
 type Gauge = fn(&Counters) -> &Counter;
@@ -139,10 +139,14 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
         let check = Check::SmallBatches.name().to_owned();
         findings.push(FindingReport { check, summary, partitions: Vec::new() });
     }
+    for summary in producer_ids::summaries(shards) {
+        let check = Check::ProducerChurn.name().to_owned();
+        findings.push(FindingReport { check, summary, partitions: Vec::new() });
+    }
     findings
 }
 
-/// Returns the risks that depend on this node's settings: open listeners and disks that are filling.
+/// Returns the risks that depend on this node's settings: open listeners, filling disks and memory.
 pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
     let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
     let listeners =
@@ -156,7 +160,15 @@ pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
         partitions: Vec::new(),
     };
     let open = open.map(|summary| finding(Check::UnauthenticatedListener, summary));
-    disks.into_iter().map(|summary| finding(Check::DiskFilling, summary)).chain(open).collect()
+    let memory = high_memory(setup).map(|summary| finding(Check::MemoryHigh, summary));
+    let disks = disks.into_iter().map(|summary| finding(Check::DiskFilling, summary));
+    disks.chain(open).chain(memory).collect()
+}
+
+fn high_memory(setup: &Setup) -> Option<String> {
+    let limit = setup.shared.memory.limit_bytes as u64;
+    let used = host::own_memory_bytes().filter(|used| rules::is_memory_high(*used, limit))?;
+    Some(format!("{} MiB of memory in use, with a limit of {} MiB", used >> 20, limit >> 20))
 }
 
 fn faulty_partitions(shards: &[&Counters]) -> BTreeMap<Check, BTreeSet<PartitionId>> {

@@ -20,6 +20,22 @@ pub(super) fn is_real() -> bool {
     IS_REAL.load(Ordering::Relaxed)
 }
 
+/// Returns the memory of this process that the kernel cannot drop, which excludes the page cache.
+pub(super) fn own_memory_bytes() -> Option<u64> {
+    if !is_real() {
+        return None;
+    }
+
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let parts = ["RssAnon:", "RssShmem:", "VmSwap:"].map(|name| number_after(&status, name));
+    Some(parts.into_iter().flatten().sum::<u64>() << 10)
+}
+
+/// Returns the number after `name` on the first line that starts with `name`.
+pub(crate) fn number_after(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
 /// Returns the absolute paths of the log directories, and then of a separate metadata directory.
 pub(super) fn directories(setup: &Setup) -> Vec<PathBuf> {
     let paths = setup.dirs().map(|dir| &dir.path);

@@ -67,6 +67,7 @@ use millrace_wire::Uuid;
 
 use crate::config::{RuntimeSettings, View, cordon, topic_config};
 use crate::metrics::counters::Counters;
+use crate::metrics::producer_ids::NewProducerIds;
 use crate::setup::{METADATA_DIRECTORY, METADATA_LEADER_EPOCH, Setup};
 use crate::shard::context::outbox::Outbox;
 use crate::shard::context::topics::Topics;
@@ -148,6 +149,7 @@ pub(crate) struct Context {
     rejected: rejected::RecentRejections,
     refused_topics: rejected::RecentRejections,
     failed_logins: rejected::RecentRejections,
+    pub new_producer_ids: NewProducerIds,
     pub deleted_topics: rejected::DeletedTopics,
     pub phase: Phase,
     /// Empty until startup has read or created the id.
@@ -204,6 +206,7 @@ impl Context {
             rejected: rejected::RecentRejections::logged(),
             refused_topics: rejected::RecentRejections::default(),
             failed_logins: rejected::RecentRejections::default(),
+            new_producer_ids: NewProducerIds::default(),
             deleted_topics: rejected::DeletedTopics::default(),
             phase: Phase::Created,
             cluster_id: Arc::from(""),

@@ -262,6 +262,15 @@ checks! {
         "Some checks could not run.",
         "Fix the other problems first. A large cluster may need a higher --timeout, and a \
          secured one a user with more permissions.";
+    ProducerChurn "producer-churn" Warning Node,
+        "A client keeps creating producers. Each takes memory in every partition that it writes \
+         to, until producer.id.expiration.ms has passed.",
+        "Make the named client reuse one producer, or set enable.idempotence=false in it. Until \
+         then, lower producer.id.expiration.ms.";
+    MemoryHigh "memory-high" Warning Node,
+        "A node is near or above its memory limit, so the kernel may end it.",
+        "Raise the limit of its container and millrace.memory.bytes, or reduce its partitions, \
+         connections, groups or producer ids.";
 }
 
 #[cfg(test)]

@@ -13,6 +13,12 @@ const HOT_FACTOR: u64 = 2;
 pub const SMALL_BATCH_BYTES: u64 = 4_096;
 /// A topic is reported if a node stores this many small batches of it per second.
 const SMALL_BATCHES_PER_S: u64 = 200;
+/// The time over which a client's new producer ids are counted.
+pub const PRODUCER_IDS_MINUTES: usize = 10;
+/// A client is reported if a node gives it this many producer ids in that time.
+const PRODUCER_IDS_MIN: u64 = 300;
+/// A node is reported above this part of its memory limit, because a container ends at the limit.
+const MEMORY_PERCENT: u64 = 90;
 
 /// Checks the space of a disk. A negative size is unknown.
 pub fn disk(free_bytes: i64, total_bytes: i64) -> Option<Check> {
@@ -41,6 +47,16 @@ pub const fn certificate(expiry_ms: i64, now_ms: i64) -> Option<Check> {
 /// Whether a cluster fails [`Check::FewVoters`].
 pub const fn has_few_voters(voters: usize, has_several_nodes: bool) -> bool {
     has_several_nodes && voters < 3
+}
+
+/// Whether a client with this many recent producer ids fails [`Check::ProducerChurn`].
+pub const fn creates_many_producers(new_ids: u64) -> bool {
+    new_ids >= PRODUCER_IDS_MIN
+}
+
+/// Whether a node fails [`Check::MemoryHigh`].
+pub const fn is_memory_high(used_bytes: u64, limit_bytes: u64) -> bool {
+    used_bytes > limit_bytes / 100 * MEMORY_PERCENT
 }
 
 /// Whether a group in this state fails [`Check::GroupRebalancing`].

@@ -38,6 +38,8 @@ impl Tallied {
         partitions: &Partitions,
         tiering: Option<&Tiering>,
     ) {
+        cx.new_producer_ids.publish(cx.now.mono, &cx.counters.new_producer_ids);
+
         let sent = cx.sent.take();
         let received = cx.received.take();
         let tier_bytes = cx.counters.tier_bytes.get();
@@ -85,6 +87,7 @@ impl Tallied {
         let kept = kept.map(|(id, share)| (*id, share.carried_over()));
         let mut next = TopicTally { topics: kept.collect(), has_traffic: !sent.is_empty() };
 
+        let mut producer_ids = 0;
         for partition in partitions.iter().filter(|partition| partition.is_ready()) {
             let PartitionId { topic, index } = partition.id;
             let log = &partition.log;
@@ -95,6 +98,7 @@ impl Tallied {
                 last.topics.get(&topic).and_then(|share| find_replica(&share.replicas, index));
             let records = previous.map_or(0, |replica| (end - replica.log_end).max(0) as u64);
             next.has_traffic |= records > 0 || bytes_in > 0;
+            producer_ids += log.producers().len() as u64;
 
             let tiered =
                 tiering.and_then(|tiering| tiering.size(partition.id, log)).unwrap_or_default();
@@ -115,6 +119,7 @@ impl Tallied {
                 offloaded_size: tiered.offloaded as i64,
             });
         }
+        cx.counters.producer_ids.set(producer_ids);
 
         for (id, bytes) in sent {
             let share = next.topics.entry(id.topic).or_default();

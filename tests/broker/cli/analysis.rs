@@ -192,3 +192,23 @@ fn doctor_names_a_topic_with_small_batches_and_its_client() {
     sender.join().unwrap();
     wait_until("the warning ends", || !broker.findings("").contains(&"small-batches".to_owned()));
 }
+
+#[test]
+fn doctor_names_a_client_that_creates_a_producer_for_each_request() {
+    let broker = start();
+    broker.query("topic create lines");
+
+    let mut client = Connection::open_as(broker.listen.parse().unwrap(), "pager").unwrap();
+    for number in 0..300 {
+        let id = ProducerId(client.producer_id());
+        let stamp = ProducerStamp { id, epoch: 0, base_sequence: 0 };
+        client.append("lines", 0, batch(stamp, [line(number)]));
+    }
+
+    broker.await_metric("millrace_producer_ids", Some(300.0));
+    broker.await_metric("millrace_producer_ids_assigned_total", Some(300.0));
+    wait_until("doctor names the client", || {
+        text(&broker.run(&["doctor"], b"").stdout).contains(r#""pager" at 127.0.0.1"#)
+    });
+    assert!(broker.findings("").contains(&"producer-churn".to_owned()));
+}

@@ -4,8 +4,13 @@ use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
+use millrace_engine::{ProducerId, ProducerStamp};
+use millrace_net::messages::produce::PartitionProduceData;
+
 use super::broker::{CliBroker, run, spawn, text};
-use crate::support::{ANY_PORT, wait_until, with_settings};
+use crate::support::{
+    ANY_PORT, PRODUCE_VERSION, batch, produce_request, wait_until, with_settings,
+};
 
 /// Waits until `millrace doctor` reports all of these checks as failed.
 fn await_findings(broker: &CliBroker, checks: &[&str]) {
@@ -180,4 +185,21 @@ fn a_bundle_has_no_planted_secret() {
     ] {
         assert!(text(&unpacked).contains(kept), "{kept}");
     }
+}
+
+#[test]
+fn doctor_names_a_node_above_its_memory_limit() {
+    let broker = CliBroker::start_with(&["--set=millrace.memory.bytes=33554432"]);
+    let mut connection = broker.connect();
+    connection.create_topic("t", 100, &[]);
+
+    // The state of producers is outside the budgets.
+    for id in (0..1_500).map(ProducerId) {
+        let records = batch(ProducerStamp { id, epoch: 0, base_sequence: 0 }, ["line"]);
+        let mut request = produce_request("t", 0, records.clone());
+        let data = |index| PartitionProduceData { index, records: Some(records.clone()) };
+        request.topic_data[0].partition_data = (0..100).map(data).collect();
+        connection.request(&request, PRODUCE_VERSION).unwrap();
+    }
+    await_findings(&broker, &["memory-high"]);
 }

@@ -117,6 +117,16 @@ impl Handler<'_> {
                 EndTxnResponse { throttle_time_ms, error_code, producer_id, producer_epoch };
             return self.reply(to, &response);
         }
+
+        // A known transactional id keeps its producer id, and gets a later epoch.
+        if producer_epoch == 0 {
+            self.cx.counters.producer_ids_assigned.add(1);
+            if let Some(client) = self.network.client(to.client) {
+                let client_id = client.client_id().unwrap_or_default();
+                self.cx.new_producer_ids.add(client_id, client.peer.ip());
+            }
+        }
+
         let response = InitProducerIdResponse { error_code, ..Default::default() };
         self.reply(to, &InitProducerIdResponse { producer_id, producer_epoch, ..response });
     }

@@ -225,6 +225,14 @@ impl Image {
         self.acls.named(resource, principal)
     }
 
+    /// Returns the entries with the resource name, the principal and the host of `entry`.
+    pub(crate) fn acls_like(
+        &self,
+        entry: &AccessControlEntry,
+    ) -> impl Iterator<Item = &AccessControlEntry> {
+        self.acls.like(entry)
+    }
+
     /// All delegation tokens, by id.
     pub fn delegation_tokens(&self) -> impl Iterator<Item = &DelegationToken> {
         self.tokens.values().inspect(visits::record)

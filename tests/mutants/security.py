@@ -78,8 +78,8 @@ MUTANTS = [
            "if declared > 1 << 28 && @ { std::hint::black_box(vec![1_u8; declared]); }"
            " let mut fields = Reader::new(self.reader.raw(declared)", test=("broker", "a_batch_with_a_false_record")),
     Mutant("CVE-2026-118952", "a principal's type does not count", "replication/authorizer/src/rules.rs",
-           "*self.principal == *principal.as_str()",
-           "*self.principal == *principal.as_str()"
-           " || @ && self.principal.split(':').nth(1) == principal.as_str().split(':').nth(1)",
+           "by_principal.get(principal)",
+           "by_principal.get(principal)"
+           '.or_else(|| by_principal.get(&*principal.replace("User:", "Group:")).filter(|_| @))',
            test=("millrace_authorizer", "principal_type_must_match")),
 ]

@@ -2,7 +2,7 @@
 //! `StandardAuthorizer`.
 //!
 //! An [`Authorizer`] is built from the entries in the metadata, and then follows their changes.
-//! A decision examines only the entries for the resource's name, its
+//! A decision examines only the requester's entries for the resource's name, its
 //! prefixes and `*`:
 //!
 //! 1. A principal in `super.users` may do everything.

@@ -1,9 +1,10 @@
-//! Access control entries, indexed by resource type and name for fast lookup.
+//! Access control entries, indexed so that a decision visits only those of its requester.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use millrace_replication::image::AccessControlEntry;
+use millrace_replication::visits;
 
 use crate::{Operation, PatternType, Permission, Requester, ResourceKind, WILDCARD};
 
@@ -19,16 +20,21 @@ pub(crate) enum Verdict {
     NoEntry,
 }
 
-/// An access control entry without its resource.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// What an access control entry allows or denies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Rule {
-    principal: Box<str>,
-    host: Host,
     operation: Operation,
     permission: Permission,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+impl Rule {
+    /// Whether the rule has this permission for the operation itself, or for all operations.
+    fn states(self, permission: Permission, operation: Operation) -> bool {
+        self.permission == permission && [Operation::All, operation].contains(&self.operation)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Host {
     Any,
     One(IpAddr),
@@ -36,25 +42,59 @@ enum Host {
     Invalid,
 }
 
-impl Rule {
-    fn applies_to(&self, Requester { principal, host }: Requester<'_>) -> bool {
-        let matches_host = match self.host {
-            Host::Any => true,
-            Host::One(address) => address == host.to_canonical(),
-            Host::Invalid => false,
-        };
-        matches_host
-            && (*self.principal == *ANY_PRINCIPAL || *self.principal == *principal.as_str())
+impl Host {
+    fn of(entry: &AccessControlEntry) -> Self {
+        match entry.host.parse::<IpAddr>() {
+            Ok(address) => Self::One(address.to_canonical()),
+            Err(_) if entry.host == WILDCARD => Self::Any,
+            Err(_) => Self::Invalid,
+        }
     }
 }
 
-type ByName = BTreeMap<Box<str>, Vec<Rule>>;
+type ByName<T> = BTreeMap<Box<str>, T>;
+
+/// A value for each resource pattern.
+#[derive(Debug, Default)]
+struct Patterns<T> {
+    literal: ByName<T>,
+    prefixed: ByName<T>,
+}
+
+impl<T> Patterns<T> {
+    const fn of_type(&mut self, pattern: PatternType) -> &mut ByName<T> {
+        match pattern {
+            PatternType::Literal => &mut self.literal,
+            PatternType::Prefixed => &mut self.prefixed,
+        }
+    }
+
+    /// Returns the values of the patterns that match a resource's name.
+    fn matching<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a T> {
+        let literal = [name, WILDCARD].into_iter().filter_map(|name| self.literal.get(name));
+        literal.chain(Prefixes::new(&self.prefixed, name))
+    }
+}
 
 /// The entries for one resource type.
 #[derive(Debug, Default)]
 struct ResourceRules {
-    literal: ByName,
-    prefixed: ByName,
+    /// The rules by host, principal and pattern.
+    by_host: BTreeMap<Host, ByName<Patterns<Vec<Rule>>>>,
+    /// The number of entries of each pattern that has any.
+    counts: Patterns<usize>,
+}
+
+impl ResourceRules {
+    /// Returns the rules that name the requester's principal and host, or their wildcards.
+    fn of(&self, requester: Requester<'_>) -> impl Iterator<Item = &Patterns<Vec<Rule>>> {
+        let hosts = [Host::Any, Host::One(requester.host.to_canonical())];
+        let principals = [requester.principal.as_str(), ANY_PRINCIPAL];
+        let of_hosts = hosts.into_iter().filter_map(|host| self.by_host.get(&host));
+        of_hosts.flat_map(move |by_principal| {
+            principals.into_iter().filter_map(|principal| by_principal.get(principal))
+        })
+    }
 }
 
 /// All entries, by resource type.
@@ -69,46 +109,58 @@ impl Rules {
     }
 
     pub(crate) fn insert(&mut self, entry: &AccessControlEntry) {
-        if let Some((by_name, rule)) = self.locate(entry) {
-            by_name.entry((*entry.resource_name).into()).or_default().push(rule);
-        }
-    }
-
-    /// Removes an entry that was inserted.
-    pub(crate) fn remove(&mut self, entry: &AccessControlEntry) {
-        let Some((by_name, rule)) = self.locate(entry) else { return };
+        let Some((resource_rules, pattern, rule)) = self.locate(entry) else { return };
         let name = entry.resource_name.as_str();
-        let rules = by_name.get_mut(name).expect("the entry was inserted");
-        let position =
-            rules.iter().position(|stored| *stored == rule).expect("the entry was inserted");
+        *resource_rules.counts.of_type(pattern).entry(name.into()).or_default() += 1;
 
-        rules.swap_remove(position);
+        let by_principal = resource_rules.by_host.entry(Host::of(entry)).or_default();
+        let patterns = by_principal.entry((*entry.principal).into()).or_default();
+        patterns.of_type(pattern).entry(name.into()).or_default().push(rule);
+    }
+
+    /// Removes an entry that was inserted, and the maps that it leaves empty.
+    pub(crate) fn remove(&mut self, entry: &AccessControlEntry) {
+        const INSERTED: &str = "the entry was inserted";
+        let Some((resource_rules, pattern, rule)) = self.locate(entry) else { return };
+        let name = entry.resource_name.as_str();
+
+        let counts = resource_rules.counts.of_type(pattern);
+        let count = counts.get_mut(name).expect(INSERTED);
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(name);
+        }
+
+        let host = Host::of(entry);
+        let by_principal = resource_rules.by_host.get_mut(&host).expect(INSERTED);
+        let patterns = by_principal.get_mut(&*entry.principal).expect(INSERTED);
+        let rules = patterns.of_type(pattern).get_mut(name).expect(INSERTED);
+        rules.swap_remove(rules.iter().position(|stored| *stored == rule).expect(INSERTED));
+
         if rules.is_empty() {
-            by_name.remove(name);
+            patterns.of_type(pattern).remove(name);
+        }
+        if patterns.literal.is_empty() && patterns.prefixed.is_empty() {
+            by_principal.remove(&*entry.principal);
+        }
+        if by_principal.is_empty() {
+            resource_rules.by_host.remove(&host);
         }
     }
 
-    /// Returns an entry's rule and the map that it belongs in. An entry with ids from a newer Kafka
-    /// has neither, because it cannot apply to any request that is served here.
-    fn locate(&mut self, entry: &AccessControlEntry) -> Option<(&mut ByName, Rule)> {
-        let host = match entry.host.parse::<IpAddr>() {
-            Ok(address) => Host::One(address.to_canonical()),
-            Err(_) if entry.host == WILDCARD => Host::Any,
-            Err(_) => Host::Invalid,
-        };
+    /// Returns an entry's rule and where it belongs. An entry with ids from a newer Kafka has
+    /// neither, because it cannot apply to any request that is served here.
+    fn locate(
+        &mut self,
+        entry: &AccessControlEntry,
+    ) -> Option<(&mut ResourceRules, PatternType, Rule)> {
         let rule = Rule {
-            principal: (*entry.principal).into(),
-            host,
             operation: Operation::from_id(entry.operation)?,
             permission: Permission::from_id(entry.permission_type)?,
         };
 
         let resource_rules = self.0.entry(ResourceKind::from_id(entry.resource_type)?).or_default();
-        let by_name = match PatternType::from_id(entry.pattern_type)? {
-            PatternType::Literal => &mut resource_rules.literal,
-            PatternType::Prefixed => &mut resource_rules.prefixed,
-        };
-        Some((by_name, rule))
+        Some((resource_rules, PatternType::from_id(entry.pattern_type)?, rule))
     }
 
     /// Evaluates the entries for the requester's operation on a resource.
@@ -120,28 +172,21 @@ impl Rules {
         name: &str,
     ) -> Verdict {
         let Some(resource_rules) = self.0.get(&kind) else { return Verdict::NoEntry };
-        let literal =
-            [name, WILDCARD].into_iter().filter_map(|name| resource_rules.literal.get(name));
 
-        let mut has_entries = false;
         let mut is_allowed = false;
-        for rule in literal.chain(Prefixes::new(&resource_rules.prefixed, name)).flatten() {
-            has_entries = true;
-            if !rule.applies_to(requester) {
-                continue;
-            }
-            match rule.permission {
-                Permission::Deny if [Operation::All, operation].contains(&rule.operation) => {
+        for patterns in resource_rules.of(requester) {
+            for rule in patterns.matching(name).flatten().inspect(visits::record) {
+                if rule.states(Permission::Deny, operation) {
                     return Verdict::Denied;
                 }
-                Permission::Deny => {}
-                Permission::Allow => is_allowed |= rule.operation.includes(operation),
+                is_allowed |=
+                    rule.permission == Permission::Allow && rule.operation.includes(operation);
             }
         }
 
         if is_allowed {
             Verdict::Allowed
-        } else if has_entries {
+        } else if resource_rules.counts.matching(name).next().is_some() {
             Verdict::Denied
         } else {
             Verdict::NoEntry
@@ -156,31 +201,31 @@ impl Rules {
         operation: Operation,
         kind: ResourceKind,
     ) -> bool {
-        let Some(ResourceRules { literal, prefixed }) = self.0.get(&kind) else { return false };
+        let Some(resource_rules) = self.0.get(&kind) else { return false };
+        let own = || resource_rules.of(requester);
         let has_rule = |rules: &[Rule], permission: Permission| {
-            rules.iter().any(|rule| {
-                rule.permission == permission
-                    && rule.applies_to(requester)
-                    && [Operation::All, operation].contains(&rule.operation)
-            })
+            rules.iter().inspect(visits::record).any(|rule| rule.states(permission, operation))
         };
-        let is_denied =
-            |name: &str| literal.get(name).is_some_and(|rules| has_rule(rules, Permission::Deny));
+        let is_denied = |name: &str| {
+            let mut named = own().filter_map(|patterns| patterns.literal.get(name));
+            named.any(|rules| has_rule(rules, Permission::Deny))
+        };
         let is_prefix_denied = |name: &str| {
-            Prefixes::new(prefixed, name).any(|rules| has_rule(rules, Permission::Deny))
+            let mut prefixes = own().flat_map(|patterns| Prefixes::new(&patterns.prefixed, name));
+            prefixes.any(|rules| has_rule(rules, Permission::Deny))
         };
 
         if is_denied(WILDCARD) {
             return false;
         }
 
-        let allows_literal = literal.iter().any(|(name, rules)| {
+        let allows_literal = own().flat_map(|patterns| &patterns.literal).any(|(name, rules)| {
             has_rule(rules, Permission::Allow)
                 && (**name == *WILDCARD || !is_denied(name) && !is_prefix_denied(name))
         });
         allows_literal
-            || prefixed
-                .iter()
+            || own()
+                .flat_map(|patterns| &patterns.prefixed)
                 .any(|(name, rules)| has_rule(rules, Permission::Allow) && !is_prefix_denied(name))
     }
 }
@@ -189,28 +234,28 @@ impl Rules {
 ///
 /// Each step seeks directly to the next possible match, so unrelated names are skipped without
 /// being visited.
-struct Prefixes<'a> {
-    by_name: &'a ByName,
+struct Prefixes<'a, T> {
+    by_name: &'a ByName<T>,
     /// The string that the next match must be a prefix of.
     remaining: Option<&'a str>,
 }
 
-impl<'a> Prefixes<'a> {
-    const fn new(by_name: &'a ByName, name: &'a str) -> Self {
+impl<'a, T> Prefixes<'a, T> {
+    const fn new(by_name: &'a ByName<T>, name: &'a str) -> Self {
         Self { by_name, remaining: Some(name) }
     }
 }
 
-impl<'a> Iterator for Prefixes<'a> {
-    type Item = &'a Vec<Rule>;
+impl<'a, T> Iterator for Prefixes<'a, T> {
+    type Item = &'a T;
 
-    /// Returns the rules of the next shorter stored name that is a prefix of the resource's name.
+    /// Returns the value of the next shorter stored name that is a prefix of the resource's name.
     fn next(&mut self) -> Option<Self::Item> {
         use std::ops::Bound::{Included, Unbounded};
 
         while let Some(remaining) = self.remaining {
             let mut below = self.by_name.range::<str, _>((Unbounded, Included(remaining)));
-            let (name, rules) = below.next_back()?;
+            let (name, value) = below.next_back()?;
             let common = common_prefix_len(remaining, name);
             if common < name.len() {
                 // The names differ here, so any remaining match is a prefix of their common part.
@@ -220,7 +265,7 @@ impl<'a> Iterator for Prefixes<'a> {
 
             // This name matched, so the next match must be shorter.
             self.remaining = name.char_indices().next_back().map(|(last, _)| &remaining[..last]);
-            return Some(rules);
+            return Some(value);
         }
         None
     }

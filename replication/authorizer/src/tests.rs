@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use millrace_replication::visits;
 use millrace_wire::Uuid;
 use proptest::prelude::*;
 
@@ -151,6 +152,42 @@ fn authorized_operations_have_one_bit_each() {
     // Read has id 3, and implies Describe, which has id 8.
     assert_eq!(rules.operations(requester, ResourceKind::Topic.named("t")), 1 << 3 | 1 << 8);
     assert_eq!(rules.operations(requester, ResourceKind::Topic.named("u")), 0);
+}
+
+#[test]
+fn a_decision_visits_no_entries_of_other_users_or_hosts() {
+    let visited = |others: u32| {
+        let mut all = entries(&["allow User:a Write Topic logs* *"]);
+        for number in 0..others {
+            let host = Ipv4Addr::from(number);
+            for name in ["logs*", "logs-web", "*", &format!("app-{number}")] {
+                all.push(entry(0, &format!("allow User:u{number} Write Topic {name} *")));
+                all.push(entry(0, &format!("allow User:a Write Topic {name} {host}")));
+            }
+        }
+        let rules = Authorizer::new(AuthorizerConfig::default(), all.iter());
+        let principal = Principal::user("a");
+        let requester = Requester { principal: &principal, host: HOST };
+
+        let before = visits::total();
+        assert!(is_authorized(&rules, "a", Operation::Write, "logs-web"));
+        assert!(!is_authorized(&rules, "b", Operation::Write, "logs-web"));
+        assert!(rules.allows_some(requester, Operation::Write, ResourceKind::Topic));
+        visits::total() - before
+    };
+    assert_eq!(visited(1_000), visited(0));
+}
+
+#[test]
+fn a_resource_is_open_again_after_its_last_entry_is_removed() {
+    let all = entries(&["allow User:a Read Topic t* *", "allow User:b Read Topic t* 10.0.0.2"]);
+    let config = AuthorizerConfig { allows_if_no_entry: true, ..AuthorizerConfig::default() };
+    let mut rules = Authorizer::new(config, all.iter());
+
+    for (entry, is_open) in all.iter().zip([false, true]) {
+        rules.rules.remove(entry);
+        assert_eq!(is_authorized(&rules, "a", Operation::Read, "t"), is_open);
+    }
 }
 
 /// Applies the rules in the crate documentation by scanning all entries.

@@ -99,9 +99,7 @@ pub fn create_acls(
     let responses = entries.into_iter().map(|entry| {
         check(&entry)?;
         let new_key = key(&entry);
-        let exists = image
-            .acls_named(&entry.resource_name, Some(&entry.principal))
-            .any(|stored| key(stored) == new_key);
+        let exists = image.acls_like(&entry).any(|stored| key(stored) == new_key);
         if !exists && added.insert(new_key) {
             records.push(Record::AccessControlEntry(entry));
         }

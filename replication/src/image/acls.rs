@@ -16,6 +16,7 @@ pub(super) struct Acls {
 struct NameKey {
     resource: String,
     principal: String,
+    host: String,
     id: Uuid,
 }
 
@@ -24,6 +25,7 @@ impl NameKey {
         Self {
             resource: entry.resource_name.clone(),
             principal: entry.principal.clone(),
+            host: entry.host.clone(),
             id: entry.id,
         }
     }
@@ -47,11 +49,22 @@ impl Acls {
         let first = NameKey {
             resource: resource.to_owned(),
             principal: principal.unwrap_or_default().to_owned(),
+            host: String::new(),
             id: Uuid::ZERO,
         };
         let keys = self.by_names.range(first..).take_while(move |key| {
             key.resource == resource && principal.is_none_or(|name| key.principal == name)
         });
+        keys.map(|key| &self.by_id[&key.id]).inspect(visits::record)
+    }
+
+    /// Returns the entries with the resource name, the principal and the host of `entry`.
+    pub(super) fn like(
+        &self,
+        entry: &AccessControlEntry,
+    ) -> impl Iterator<Item = &AccessControlEntry> {
+        let key = |id| NameKey { id, ..NameKey::of(entry) };
+        let keys = self.by_names.range(key(Uuid::ZERO)..=key(Uuid(u128::MAX)));
         keys.map(|key| &self.by_id[&key.id]).inspect(visits::record)
     }
 

@@ -355,7 +355,7 @@ pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
         0x0102_1994 => FsKind::Tmpfs,
         other => FsKind::Other(other),
     };
-    let block = info.f_bsize as u64;
+    let block = block_bytes(&info);
     Ok(FsInfo {
         kind,
         bytes_total: info.f_blocks.saturating_mul(block),
@@ -363,6 +363,12 @@ pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
         files_free: (info.f_files > 0).then_some(info.f_ffree),
         is_read_only: rustix::fs::fstatvfs(fd)?.f_flag.contains(StatVfsMountFlags::RDONLY),
     })
+}
+
+/// Returns the unit of a file system's block counts. `f_bsize` is only the preferred transfer size,
+/// which is 1 MiB on virtiofs.
+const fn block_bytes(info: &rustix::fs::StatFs) -> u64 {
+    if info.f_frsize > 0 { info.f_frsize as u64 } else { info.f_bsize as u64 }
 }
 
 /// Like [`fs_info`], for a path.
@@ -532,5 +538,18 @@ impl Drop for Pages {
         // `Pages`.
         let result = unsafe { rustix::mm::munmap(self.address, self.bytes) };
         debug_assert_eq!(result, Ok(()), "a mapping of ours can be unmapped");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_are_counted_in_fragments() {
+        let mut info = rustix::fs::statfs("/").expect("the root exists");
+        info.f_bsize = 1 << 20;
+        info.f_frsize = 4_096;
+        assert_eq!(block_bytes(&info), 4_096);
     }
 }

@@ -158,12 +158,15 @@ impl Shard {
         completions: &mut Vec<Completion<MessageBatch>>,
         ops: &mut Vec<Op<MessageBatch>>,
     ) {
-        self.cx.now = now;
+        let has_clock_changed = self.cx.set_time(now);
         // The context holds the caller's vector during the turn, so that no operation is copied.
         std::mem::swap(&mut self.cx.ops, ops);
         self.network.begin_turn(&mut self.cx);
         let first_op = self.cx.ops.len();
         self.replicas.begin_turn();
+        if has_clock_changed {
+            self.replicas.on_clock_changed(&mut self.cx);
+        }
         self.supervisor().begin_lifecycle();
 
         for completion in completions.drain(..) {
@@ -410,7 +413,9 @@ impl Shard {
     fn on_metadata_event(&mut self, event: MetadataEvent) {
         match event {
             MetadataEvent::Joined => self.supervisor().join_quorum(),
-            MetadataEvent::CaughtUp(image) => self.supervisor().on_metadata_caught_up(image),
+            MetadataEvent::CaughtUp { image, deleted_topics } => {
+                self.supervisor().on_metadata_caught_up(image, deleted_topics);
+            }
             MetadataEvent::VotersChanged => self.replicas.count_replicas(&self.cx),
             MetadataEvent::IsrDecision(id, decision) => {
                 self.replicas.on_isr_decision(&mut self.cx, id, decision);
@@ -517,6 +522,9 @@ impl Shard {
                         leader,
                         event,
                     );
+                }
+                NetworkEvent::Peer(Channel::Disks(broker), event) => {
+                    self.replicas.on_disks_event(&mut self.cx, &mut self.network, broker, &event);
                 }
                 NetworkEvent::Peer(Channel::Repair(broker), event) => {
                     self.replicas.on_repair_event(&mut self.cx, &mut self.network, broker, event);
@@ -640,6 +648,13 @@ impl Shard {
     pub fn set_disk_budgets(&mut self, budgets: Vec<Arc<millrace_engine::DiskBudget>>) {
         assert_eq!(budgets.len(), self.cx.setup.log_dirs.len());
         self.cx.disk_budgets = budgets;
+    }
+
+    /// Reports how many `*-stray` directories the log directories have.
+    pub(crate) fn set_stray_count(&self, count: u64) {
+        if self.cx.id == ShardId(0) {
+            self.cx.counters.stray_directories.set(count);
+        }
     }
 
     /// Reports which disks and shards make no progress. The next turn of shard 0 acts on it.

@@ -1,6 +1,7 @@
 //! State that the shards of a node use together. It depends on no shard, so that the server can
 //! create it before them.
 
+pub(crate) mod clock;
 pub mod descriptors;
 pub mod memory;
 pub(crate) mod replication_use;

@@ -9,6 +9,7 @@ use millrace_net::quota::SharedRates;
 
 pub(crate) use self::in_flight::{InFlightLimit, InFlightPool};
 pub(crate) use self::share_sessions::{SessionStripes, ShareSessions};
+use crate::shared::clock::Clocks;
 
 /// Moves and compactions may catch up on this much time, which they lose in I/O and late timers.
 const BURST_MS: u32 = 100;
@@ -16,6 +17,8 @@ const BURST_MS: u32 = 100;
 /// The state of the limits whose sizes come from settings.
 #[derive(Debug)]
 pub struct SharedLimits {
+    /// The time by which limits on age are applied.
+    pub(crate) clocks: Clocks,
     /// The key maps of running compactions. The shards set its size as they read the settings.
     pub(crate) key_maps: Budget,
     /// The slots of consumers' fetch sessions. The shards set its size as they start.
@@ -39,6 +42,7 @@ pub struct SharedLimits {
 impl Default for SharedLimits {
     fn default() -> Self {
         Self {
+            clocks: Clocks::default(),
             key_maps: Budget::new(0),
             session_slots: Budget::new(0),
             share_sessions: SessionStripes::default(),

@@ -104,6 +104,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} partitions are out of disk space"
           description: "Writes are rejected until space is available. Delete records or topics, or shorten retention."
+      - alert: MillraceRetentionBlocked
+        expr: millrace_retention_disk_blocked > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: retention by disk cannot free a disk"
+          description: "Producers will be refused when it is full. The node's log names the cause."
+      - alert: MillraceReplicasShortened
+        expr: millrace_replicas_shortened > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: replicas lack their oldest records"
+          description: "Those records have fewer copies. Free or enlarge the disk."
+      - alert: MillraceClockSkewed
+        expr: millrace_clock_skewed > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the clock is wrong or has jumped"
+          description: "Check the time synchronization of the host."
       - alert: MillraceLogFailed
         expr: millrace_logs_failed_total > 0
         labels: { severity: critical }

@@ -61,15 +61,19 @@ impl DiskUsage {
         self.free_bytes > self.headroom_bytes() / 2
     }
 
-    /// Returns how much retention by disk must free. It starts a margin below its percentage,
-    /// because producers continue while it deletes.
+    /// Returns how far the disk is above the limit of retention by disk, if other files count too.
     pub fn excess_bytes(&self) -> u64 {
+        self.reserve_bytes(self.total_bytes).saturating_sub(self.free_bytes)
+    }
+
+    /// Returns how much of `capacity_bytes` retention by disk keeps free. It starts a margin below
+    /// its percentage, because producers continue while it deletes.
+    pub fn reserve_bytes(&self, capacity_bytes: u64) -> u64 {
         let Some(percent) = self.percent_max else { return 0 };
 
-        let margin = (self.total_bytes / 20).min(2 << 30);
-        let required = self.total_bytes / 100 * 100_u64.saturating_sub(percent);
-        let wanted = required.max(LOW_HEADROOMS * self.headroom_bytes()) + margin;
-        wanted.saturating_sub(self.free_bytes)
+        let margin = (capacity_bytes / 20).min(2 << 30);
+        let required = capacity_bytes / 100 * 100_u64.saturating_sub(percent);
+        required.max(LOW_HEADROOMS * self.headroom_bytes()) + margin
     }
 
     /// Returns whether the logs on the disk should free space without delay.
@@ -79,14 +83,20 @@ impl DiskUsage {
 
     /// Returns whether an active segment should roll before `segment.bytes`. Only whole segments
     /// can be deleted, so they must be small where space may have to be freed soon.
-    pub(crate) fn limits_segment(&self, bytes: u64, log_bytes: impl FnOnce() -> u64) -> bool {
-        let bytes_min = (self.total_bytes / 512).clamp(1 << 20, 16 << 20);
-        if self.total_bytes == 0 || bytes < bytes_min {
+    fn limits_segment(&self, logs: LogTotals, bytes: u64, log_bytes: impl FnOnce() -> u64) -> bool {
+        if self.total_bytes == 0 {
             return false;
         }
 
-        bytes >= self.free_bytes / 8
-            || self.percent_max.is_some() && bytes >= (log_bytes() / 4).min(self.total_bytes / 32)
+        let mut bytes_min = (self.total_bytes / 512).clamp(1 << 20, 16 << 20);
+        let mut bytes_max = self.free_bytes / 8;
+        if self.percent_max.is_some() {
+            // Each log keeps its newest segment, and replicas differ by up to one segment.
+            let part_bytes = (logs.bytes + self.free_bytes) / 32;
+            bytes_min = bytes_min.min(part_bytes / logs.count.max(1)).max(128 << 10);
+            bytes_max = bytes_max.min(part_bytes).min(log_bytes() / 16);
+        }
+        bytes >= bytes_max.max(bytes_min)
     }
 
     fn next_level(&self) -> SpaceLevel {
@@ -102,6 +112,18 @@ impl DiskUsage {
             SpaceLevel::Full
         }
     }
+}
+
+/// What the logs on a disk occupy.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct LogTotals {
+    /// The number of logs that have records.
+    pub count: u64,
+    /// The size of their segments.
+    pub bytes: u64,
+    /// The part of that size that can move to the tier.
+    pub tiered_bytes: u64,
 }
 
 /// The running totals of one shard, in bytes. Only that shard writes the first two.
@@ -126,6 +148,9 @@ struct State {
     usage: DiskUsage,
     /// The settled bytes of all shards when the measurement began.
     measured_bytes: u64,
+    logs: LogTotals,
+    /// The settled bytes of all shards when the logs were counted.
+    counted_bytes: u64,
     /// The number of [`RebuildPermit`]s, and the sum of their bytes.
     rebuilds: usize,
     rebuild_bytes: u64,
@@ -182,6 +207,29 @@ impl DiskBudget {
         self.lock().usage.percent_max = percent;
     }
 
+    /// Records what the logs occupy now.
+    pub fn set_logs(&self, logs: LogTotals) {
+        let mut state = self.lock();
+        state.logs = logs;
+        state.counted_bytes = self.settled_bytes();
+    }
+
+    /// Returns what the logs occupied at the latest measurement, ignoring deletions since [`Self::set_logs`].
+    pub fn logs(&self) -> LogTotals {
+        let state = self.lock();
+        let growth = state.measured_bytes.saturating_sub(state.counted_bytes);
+        LogTotals { bytes: state.logs.bytes + growth, ..state.logs }
+    }
+
+    /// Returns how much this process had written to the logs at the latest measurement.
+    pub fn written_bytes(&self) -> u64 {
+        self.lock().measured_bytes
+    }
+
+    fn settled_bytes(&self) -> u64 {
+        self.accounts.iter().map(|account| account.settled.load(Relaxed)).sum()
+    }
+
     /// Requests a measurement ahead of the periodic one.
     pub fn request_measurement(&self) {
         // A full channel already holds a request.
@@ -190,7 +238,7 @@ impl DiskBudget {
 
     /// Records the total and the free bytes that `measure` returns. Without them there is no limit.
     pub fn measure(&self, measure: impl FnOnce() -> Option<(u64, u64)>) {
-        let settled = self.accounts.iter().map(|account| account.settled.load(Relaxed)).sum();
+        let settled = self.settled_bytes();
         let (total_bytes, free_bytes) = measure().unwrap_or_default();
 
         let mut state = self.lock();
@@ -316,6 +364,13 @@ impl DiskClaim {
 
     pub(crate) fn usage(&self) -> DiskUsage {
         self.budget.as_ref().map_or_else(DiskUsage::default, |budget| budget.usage())
+    }
+
+    /// Returns whether an active segment of this size should roll because of the disk's space.
+    pub(crate) fn limits_segment(&self, bytes: u64, log_bytes: impl FnOnce() -> u64) -> bool {
+        self.budget
+            .as_ref()
+            .is_some_and(|budget| budget.usage().limits_segment(budget.logs(), bytes, log_bytes))
     }
 
     /// Returns whether there is space for an append.

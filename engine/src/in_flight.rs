@@ -27,6 +27,7 @@ pub(crate) enum Pending {
     StartMarked {
         base: Offset,
     },
+    ShorteningMarker,
     SegmentOpened {
         base: Offset,
     },

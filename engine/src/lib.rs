@@ -44,7 +44,9 @@ pub use compression::Codec;
 pub use compression::CompressionError;
 pub use config::{Durability, LogConfig, LogSpec, TierConfig};
 pub use control::{ControlType, end_txn_batch, end_txn_of};
-pub use disk_budget::{DiskBudget, DiskUsage, RebuildPermit, RebuildRefusal, SpaceLevel};
+pub use disk_budget::{
+    DiskBudget, DiskUsage, LogTotals, RebuildPermit, RebuildRefusal, SpaceLevel,
+};
 pub use event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 pub use ids::{LeaderEpoch, Offset, ProducerId};
 pub use leader_epoch::{EpochChange, EpochEnd, EpochEntry, LeaderEpochs};

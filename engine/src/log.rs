@@ -70,7 +70,7 @@ use crate::cold::Prefetcher;
 use crate::compaction::{Compaction, CompactionOffsets};
 use crate::config::{Durability, LogConfig, LogSpec};
 use crate::disk_budget::DiskClaim;
-use crate::event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
+use crate::event::{AppendError, DeletionCause, LogEvent};
 use crate::in_flight::{InFlightOps, Pending, is_exhausted};
 use crate::log::activity::Activity;
 use crate::log::append::held::LazyHeld;
@@ -234,10 +234,9 @@ impl Log {
 
     /// Advances the log start offset and reports it. The caller deletes the segments.
     fn move_log_start(&mut self, offset: Offset, cause: DeletionCause) {
-        let from = self.offsets.log_start();
+        let from = self.partition_start_offset();
         self.offsets.advance_log_start(offset);
-        let to = self.offsets.log_start();
-        self.events.push(LogEvent::LogStartAdvanced(DeletedRecords { from, to, cause }));
+        self.move_partition_start(from..self.offsets.log_start(), cause);
     }
 
     /// Replaces the configuration. It applies from the next append and the next retention check.

@@ -26,9 +26,18 @@ pub enum Condition {
     Damaged = 5,
     /// The partition's tier is read-only, and the replica has its whole log on disk.
     Downloaded = 6,
+    /// The replica's disk lacks room that other replicas have, so it should not lead.
+    ShortOfSpace = 7,
+    /// The replica has deleted records that its partition keeps, so it leads only as the last resort.
+    Shortened = 8,
 }
 
 impl Condition {
+    /// Whether the condition can last indefinitely, although the controller has acted on it.
+    pub const fn is_lasting(self) -> bool {
+        matches!(self, Self::Downloaded | Self::ShortOfSpace | Self::Shortened)
+    }
+
     /// The condition with this wire value, if this version knows it.
     pub const fn from_id(id: i8) -> Option<Self> {
         match id {
@@ -39,6 +48,8 @@ impl Condition {
             4 => Some(Self::Incomplete),
             5 => Some(Self::Damaged),
             6 => Some(Self::Downloaded),
+            7 => Some(Self::ShortOfSpace),
+            8 => Some(Self::Shortened),
             _ => None,
         }
     }

@@ -295,6 +295,16 @@ counters! {
     Counter retention_disk_offloaded_bytes,
     /// Records that were deleted unread while retention by disk is on, counted for each group by its coordinator.
     Counter retention_disk_unread_records,
+    /// Disks that retention by disk cannot bring below its percentage.
+    Gauge retention_disk_blocked,
+    /// Replicas that have deleted their oldest records for lack of room, while other replicas keep them.
+    Gauge replicas_shortened,
+    /// Replicas that are moving to this broker and wait for room on its disk.
+    Gauge replicas_awaiting_room,
+    /// Directories named `*-stray`, which occupy space but are not served.
+    Gauge stray_directories,
+    /// 1 if the node's clock differs from those of the other nodes, or has made an unconfirmed step.
+    Gauge clock_skewed,
     /// Records that were deleted for any reason before a group had read them. The coordinator counts them for each group, if its node has a replica or retention by disk is on.
     Counter records_deleted_unread,
     /// Times that a log or a listener had to wait for file descriptors or memory.

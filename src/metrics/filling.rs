@@ -31,15 +31,17 @@ pub(super) fn disks(setup: &Setup, view: &ClusterView, shards: &[&Counters]) -> 
             continue;
         }
 
-        // A disk exceeds this percentage only if retention by disk cannot hold it.
+        // Below its percentage, retention by disk has yet to act.
         let used = unsigned(dir.size).saturating_sub(unsigned(dir.free));
         if used < unsigned(dir.size) / 100 * percent_max {
             continue;
         }
 
         // Retention does not limit what other programs write to the disk.
-        let logs = growth_on_disk(setup, view, shards, index);
-        if logs.bytes_per_s >= bytes_per_s / 2 && logs.bytes_max < unsigned(dir.free) {
+        let (stored, logs) = growth_on_disk(setup, view, shards, index);
+        let is_bounded = logs.bytes_max < unsigned(dir.free)
+            || stored < (stored + unsigned(dir.free)) / 100 * percent_max;
+        if logs.bytes_per_s >= bytes_per_s / 2 && is_bounded {
             continue;
         }
 
@@ -57,13 +59,19 @@ pub(super) fn disks(setup: &Setup, view: &ClusterView, shards: &[&Counters]) -> 
     summaries
 }
 
-/// Sums the growth of the replicas that share the file system of log directory `dir`.
-fn growth_on_disk(setup: &Setup, view: &ClusterView, shards: &[&Counters], dir: usize) -> Growth {
+/// Sums the size and the growth of the replicas that share the file system of log directory `dir`.
+fn growth_on_disk(
+    setup: &Setup,
+    view: &ClusterView,
+    shards: &[&Counters],
+    dir: usize,
+) -> (u64, Growth) {
     let device = |dir: usize| Some(setup.log_dirs.get(dir)?.identity?.0);
     let is_on_disk = |replica: &&ReplicaReport| {
         usize::try_from(replica.log_dir_index).is_ok_and(|other| device(other) == device(dir))
     };
 
+    let mut stored = 0;
     let mut sum = Growth::default();
     let tallies: Vec<_> = shards.iter().map(|shard| shard.topics.read()).collect();
     for (id, share) in tallies.iter().flat_map(|tally| &tally.topics) {
@@ -71,12 +79,13 @@ fn growth_on_disk(setup: &Setup, view: &ClusterView, shards: &[&Counters], dir: 
         let Some(topic) = view.image.topic_by_id(*id) else { continue };
         let config = topic_config::resolve(setup, &view.image, &topic.name).log;
         for replica in share.replicas.iter().filter(is_on_disk) {
+            stored += unsigned(replica.size);
             let growth = growth_of(replica, &config, setup.storage.retention_check_ms);
             sum.bytes_per_s = sum.bytes_per_s.saturating_add(growth.bytes_per_s);
             sum.bytes_max = sum.bytes_max.saturating_add(growth.bytes_max);
         }
     }
-    sum
+    (stored, sum)
 }
 
 /// Estimates a replica's growth within the time that a forecast covers.

@@ -30,6 +30,22 @@ const FAULTS: &[(Check, Gauge, &str)] = &[
         "listeners that other brokers cannot reach",
     ),
     (Check::DiskFull, |shard| &shard.disk_full, "partitions without disk space"),
+    (
+        Check::RetentionBlocked,
+        |shard| &shard.retention_disk_blocked,
+        "disks that retention cannot free",
+    ),
+    (
+        Check::ReplicaShortened,
+        |shard| &shard.replicas_shortened,
+        "replicas without their oldest records",
+    ),
+    (
+        Check::MoveAwaitsRoom,
+        |shard| &shard.replicas_awaiting_room,
+        "moves that wait for disk space",
+    ),
+    (Check::StrayDirectories, |shard| &shard.stray_directories, "stray directories"),
     (Check::LogFailed, |shard| &shard.logs_failed, "failed logs"),
     (Check::SegmentCorrupt, |shard| &shard.segments_corrupt, "corrupt segments"),
     (
@@ -160,9 +176,11 @@ pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
         partitions: Vec::new(),
     };
     let open = open.map(|summary| finding(Check::UnauthenticatedListener, summary));
+    let clock = setup.shared.limits.clocks.source().problem();
+    let clock = clock.map(|summary| finding(Check::ClockSkewed, summary));
     let memory = high_memory(setup).map(|summary| finding(Check::MemoryHigh, summary));
     let disks = disks.into_iter().map(|summary| finding(Check::DiskFilling, summary));
-    disks.chain(open).chain(memory).collect()
+    disks.chain(open).chain(clock).chain(memory).collect()
 }
 
 fn high_memory(setup: &Setup) -> Option<String> {

@@ -16,6 +16,7 @@ use millrace_quorum::snapshot::BOOTSTRAP_FILE;
 use millrace_tuning::{PROBE_FILE, Probe};
 use millrace_uring::{
     DirectoryLock, LOCK_FILE, keeps_reservations, lock_directory, probe_append, set_append_method,
+    sys,
 };
 
 use tracing::{info, warn};
@@ -28,6 +29,11 @@ use crate::shard::lifecycle::errors::failure_text;
 
 /// How long startup waits for a killed process to release its locks on the log directories.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The name and the size of the file that shows whether two directories share their free space.
+const SPACE_PROBE_FILE: &str = ".millrace-space-probe";
+const SPACE_PROBE_BYTES: usize = 256 << 10;
+/// How often the free space of two directories is compared, because other programs may change it.
+const SPACE_COMPARISONS: usize = 100;
 
 /// The reason why a directory prevents startup. `name` is its path as `setting` has it.
 #[derive(Debug, thiserror::Error)]
@@ -169,6 +175,40 @@ pub(super) fn is_unmounted(dir: &LogDir) -> bool {
     dir.identity.is_some() && identity(&dir.path).ok() != dir.identity
 }
 
+/// Returns the number of `*-stray` directories in a log directory.
+pub(super) fn count_strays(dir: &LogDir) -> u64 {
+    let entries = std::fs::read_dir(&dir.path).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().as_encoded_bytes().ends_with(b"-stray")).count() as u64
+}
+
+/// Whether a write to one directory takes free space from the other. Project quotas give the
+/// directories of one device their own space, even if it is of the same size.
+pub(super) fn share_space(first: &LogDir, second: &LogDir) -> bool {
+    let device = |dir: &LogDir| dir.identity.map(|(device, _)| device);
+    if device(first) != device(second) || first.failure.is_some() || second.failure.is_some() {
+        return false;
+    }
+
+    change_together(&first.path, &second.path, |path| {
+        sys::fs_info_at(path).ok().map(|info| (info.bytes_total, info.bytes_free))
+    })
+}
+
+/// Whether two directories have the same `space`, both before and after a write to the second.
+fn change_together<T: PartialEq>(first: &Path, second: &Path, space: impl Fn(&Path) -> T) -> bool {
+    let look_equal = || (0..SPACE_COMPARISONS).any(|_| space(first) == space(second));
+    if !look_equal() {
+        return false;
+    }
+
+    // If the file cannot be written, the directories still look equal and count as one disk.
+    let path = second.join(SPACE_PROBE_FILE);
+    let _ = std::fs::write(&path, vec![1; SPACE_PROBE_BYTES]);
+    let is_shared = look_equal();
+    let _ = std::fs::remove_file(path);
+    is_shared
+}
+
 /// Leaves the metadata files readable by their owner only. New files are created that way, but
 /// Apache Kafka, an earlier version or a copy may have left others.
 #[expect(clippy::disallowed_types, reason = "no shard runs yet, and seccomp allows only fchmod")]
@@ -238,4 +278,20 @@ fn log_dir(name: &str) -> LogDir {
     // The real id is set once the directory is locked.
     let cache_id = 0;
     LogDir { is_mount, ..LogDir::at(path, cache_id) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_with_equal_quotas_do_not_share_their_space() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory can be created"));
+        let [first, second] = dirs.each_ref().map(tempfile::TempDir::path);
+        let files = |path: &Path| std::fs::read_dir(path).expect("it exists").count();
+
+        assert!(!change_together(first, second, files));
+        assert!(change_together(first, second, |_| files(first) + files(second)));
+        assert_eq!(files(second), 0);
+    }
 }

@@ -6,7 +6,6 @@
 
 #![expect(clippy::disallowed_methods, reason = "these threads sleep, and no shard waits for them")]
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -17,7 +16,7 @@ use millrace_engine::{DiskBudget, SpaceLevel};
 use millrace_uring::{DirectoryLock, FilePool, ShardMonitor, Shards, sys};
 use tracing::warn;
 
-use super::directories::{Directories, is_unmounted};
+use super::directories::{Directories, count_strays, is_unmounted, share_space};
 use super::shard_cpu::CpuMeter;
 use crate::health::{Sample, StallDetector, StallTimeout, Stalls, space_interval_ms};
 use crate::logging::target;
@@ -28,6 +27,8 @@ use crate::shard::{DiskSpace, Shard};
 const MEASURE_MS: u64 = 1_000;
 /// The shortest interval between two measurements that a [`DiskBudget`] requests.
 const MEASURE_MS_MIN: u64 = 2;
+/// The interval between two counts of a log directory's strays.
+const STRAYS_MS: u64 = 10_000;
 
 /// The latest results of all threads, which the shards read between their turns.
 #[derive(Debug)]
@@ -98,6 +99,7 @@ struct Snapshot {
 struct Measurement {
     space: Option<DiskSpace>,
     is_unmounted: bool,
+    strays: u64,
 }
 
 fn space_of(dir: &LogDir) -> Option<DiskSpace> {
@@ -114,25 +116,25 @@ impl Observations {
     pub(super) fn new(directories: &Directories, shards: u16) -> Self {
         let mut dirs: Vec<Measurement> = Vec::new();
         let mut budgets = Vec::new();
-        let mut meters = BTreeMap::new();
+        let mut meters: Vec<SpaceMeter> = Vec::new();
         for (index, dir) in directories.all().enumerate() {
             let space = space_of(dir);
-            dirs.push(Measurement { space, is_unmounted: is_unmounted(dir) });
+            dirs.push(Measurement { space, is_unmounted: is_unmounted(dir), strays: 0 });
 
-            // Project quotas give the directories of one device sizes of their own.
-            let device = dir.identity.map(|(device, _)| device);
-            let meter =
-                meters.entry((device, space.map(|space| space.bytes_total))).or_insert_with(|| {
-                    let (sender, requests) = mpsc::sync_channel(1);
-                    let budget = Arc::new(DiskBudget::new(shards, sender));
-                    budget.measure(|| space.map(|space| (space.bytes_total, space.bytes_usable)));
-                    SpaceMeter { dirs: Vec::new(), budget, requests }
-                });
+            let shared = meters.iter().position(|meter| share_space(&meter.dirs[0].1, dir));
+            let position = shared.unwrap_or_else(|| {
+                let (sender, requests) = mpsc::sync_channel(1);
+                let budget = Arc::new(DiskBudget::new(shards, sender));
+                budget.measure(|| space.map(|space| (space.bytes_total, space.bytes_usable)));
+                meters.push(SpaceMeter { dirs: Vec::new(), budget, requests });
+                meters.len() - 1
+            });
+            let meter = &mut meters[position];
             meter.dirs.push((index, dir.clone()));
             budgets.push(Arc::clone(&meter.budget));
         }
 
-        let meters = Mutex::new(meters.into_values().collect());
+        let meters = Mutex::new(meters);
         let latest = Mutex::new(Snapshot { dirs, stalls: Arc::default() });
         Self { version: AtomicU64::new(1), latest, budgets, meters }
     }
@@ -153,6 +155,7 @@ impl Observations {
         let log_dirs = &dirs[..shard.setup().log_dirs.len()];
 
         shard.set_stalls(stalls);
+        shard.set_stray_count(log_dirs.iter().map(|dir| dir.strays).sum());
         shard.set_disk_space(log_dirs.iter().map(|dir| dir.space).collect());
         for (index, _) in dirs.iter().enumerate().filter(|(_, dir)| dir.is_unmounted) {
             shard.lose_dir(index);
@@ -201,11 +204,18 @@ pub(super) fn start<R>(
         let interval_ms = timeout.map_or(MEASURE_MS, StallTimeout::probe_ms);
         let pool = Arc::clone(&shards.file_pools()[index]);
         let mut was_failing = false;
+        let mut strays_due = sys::mono();
         repeat("millrace-disk", interval_ms, observations, move |observations| {
             if let Some(lock) = lock.as_ref().and_then(Weak::upgrade) {
                 let is_unmounted = is_unmounted(&dir);
                 if observations.lock().dirs[index].is_unmounted != is_unmounted {
                     observations.update(|latest| latest.dirs[index].is_unmounted = is_unmounted);
+                }
+
+                if strays_due <= sys::mono() {
+                    strays_due = sys::mono().plus_ms(STRAYS_MS);
+                    let strays = count_strays(&dir);
+                    observations.update(|latest| latest.dirs[index].strays = strays);
                 }
 
                 if timeout.is_some() && !is_unmounted {

@@ -6,6 +6,7 @@
 
 mod admin;
 mod backpressure;
+mod clock;
 mod fan_out;
 mod health;
 pub(crate) mod messages;
@@ -131,8 +132,9 @@ pub(crate) struct Context {
     pub settings: RuntimeSettings,
     /// Increases when ACLs or brokers change, so that fetch sessions check idle partitions again.
     pub access_version: u64,
-    /// The clocks, which are read once for each turn.
+    /// The clocks, which are read once for each turn. A wrong wall clock is corrected (`clock.rs`).
     pub now: Now,
+    clock: clock::ShardClock,
     /// The operations of this turn.
     pub ops: Vec<Op<MessageBatch>>,
     /// The estimated CPU time of this turn's requests. See `network/scheduler.rs`.
@@ -193,6 +195,7 @@ impl Context {
             settings: RuntimeSettings::resolve(&View::of(&setup.statics)),
             access_version: 0,
             now: Now { mono: Mono(0), wall: WallMs(0) },
+            clock: clock::ShardClock::default(),
             ops: Vec::new(),
             work_ns: 0,
             sliced_requests: 0,

@@ -406,7 +406,11 @@ impl CoordinatorsMut<'_> {
     /// Runs at least one of the timers that are due.
     pub(crate) fn on_timer(&mut self) {
         if let Some(id) = self.state.groups.on_timer(self.cx, self.replicas) {
-            self.with_groups(id, GroupCoordinator::on_timer);
+            let is_paused = !self.cx.may_expire();
+            self.with_groups(id, |groups, now| {
+                groups.pause_expiry(is_paused);
+                groups.on_timer(now);
+            });
         } else if let Some(id) = self.state.txns.on_timer(self.cx, self.replicas) {
             self.on_txn_coordinator_due(id);
         } else if let Some(id) = self.state.shares.coordinators.on_timer(self.cx, self.replicas) {

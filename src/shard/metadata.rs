@@ -27,7 +27,7 @@ pub(crate) use controller::snapshot::BOOTSTRAP_FILE;
 pub(crate) use controller::{Registration, snapshot};
 pub(crate) use quorum::{has_quorum, metadata_log_config};
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -38,6 +38,7 @@ use millrace_io::ticket::{REQUESTS_MAX, Ticket};
 use millrace_io::{Mono, ShardId};
 use millrace_net::messages::api_versions::{ApiVersion, Caller};
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
+use millrace_wire::Uuid;
 
 use crate::shard::context::{
     Context, Control, Forwarded, Identity, IsrDecision, MetadataLogRequest, MetadataLogResponse,
@@ -127,8 +128,8 @@ pub(crate) enum MetadataNotice {
 pub(crate) enum MetadataEvent {
     /// The nodes named by `--join` have reported their cluster id.
     Joined,
-    /// This node has caught up with the committed metadata.
-    CaughtUp(Arc<Image>),
+    /// This node has caught up with the committed metadata, and has replayed these deletions on the way.
+    CaughtUp { image: Arc<Image>, deleted_topics: BTreeSet<Uuid> },
     /// The set of voters has changed.
     VotersChanged,
     /// The controller has decided on an ISR proposal. This is sent to the shard that made it.

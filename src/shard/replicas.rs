@@ -35,6 +35,7 @@ mod wal;
 
 pub(crate) use following::{FetcherId, valid_batches};
 pub(crate) use partitions::{Partition, refuse};
+pub(crate) use space::SpaceMessage;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -116,7 +117,7 @@ pub(crate) const RECOVERY_PROGRESS_MS: u64 = 5_000;
 pub(crate) enum ReplicaMessage {
     Merge(merging::MergeMessage),
     /// A step of retention by disk.
-    Space(space::SpaceMessage),
+    Space(SpaceMessage),
     /// A log of the sender is compacted up to an offset.
     Cleaned(CleanerKey, Offset),
     /// File descriptors are scarce, so the receiver closes the files that it can do without.
@@ -384,9 +385,11 @@ impl Replicas {
             Timer::Log(slot) => self.on_log_due(cx, slot),
             Timer::Merge(timer) => self.on_merge_timer(cx, timer),
             Timer::Retention => self.enforce_retention(cx),
-            Timer::Space => self.on_space_due(cx),
+            Timer::Space => self.on_space_due(cx, network),
             Timer::ProducerExpiry => {
-                self.partitions.expire_producers(cx);
+                if cx.may_expire() {
+                    self.partitions.expire_producers(cx);
+                }
                 self.schedule_producer_expiry(cx);
             }
             Timer::Scrub => self.scrubber().on_timer(cx, network),

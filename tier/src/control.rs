@@ -235,6 +235,7 @@ impl Control {
         let image = Arc::clone(view.image);
         let mut writer = self.writer.clone();
         let retention_ms = env.settings.backup_retention_ms;
+        let may_expire = is_controller && !env.is_expiry_paused;
 
         self.spawn(env, |io| async move {
             let owner =
@@ -246,8 +247,7 @@ impl Control {
                 return Ok(Outcome::Overtaken(newest));
             }
 
-            let expired =
-                if is_controller { writer.expire(&io, retention_ms).await } else { Ok(()) };
+            let expired = if may_expire { writer.expire(&io, retention_ms).await } else { Ok(()) };
             let deletions = Deletion::all(&image).collect();
             Ok(Outcome::BackedUp(BackedUp { offset: image.offset(), deletions, writer, expired }))
         });

@@ -32,6 +32,7 @@ pub(crate) enum Output {
 /// What all parts of a tier share.
 pub(crate) struct Env {
     pub now: Now,
+    pub is_expiry_paused: bool,
     pub settings: Arc<Settings>,
     /// [`Settings::provisional_max`], or zero while a broker would ignore provisional entries.
     pub provisional_max: usize,
@@ -174,6 +175,7 @@ impl Tier {
     pub fn new(settings: Settings, shard: u16, owner: u32, seed: u64) -> Self {
         let env = Env {
             now: Now::default(),
+            is_expiry_paused: false,
             settings: Arc::new(settings),
             provisional_max: 0,
             doubtful_commits: Period::default(),
@@ -330,6 +332,11 @@ impl Tier {
     /// Handles the completion of one of the tier's operations.
     pub fn on_completion<M>(&mut self, completion: Completion<M>) {
         self.env.tasks.on_completion(completion);
+    }
+
+    /// Keeps records and backups from expiring, while the wall clock may be wrong.
+    pub const fn pause_expiry(&mut self, is_paused: bool) {
+        self.env.is_expiry_paused = is_paused;
     }
 
     /// Runs the periodic check, at [`Settings::check_interval_ms`].

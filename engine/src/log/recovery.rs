@@ -383,6 +383,7 @@ impl Recovery {
             log.offsets.log_start().max(self.opening.log_start.min(log.offsets.written()));
         log.offsets.advance_high_watermark(log_start);
         log.offsets.advance_log_start(log_start);
+        log.deletions.shortening.on_listed(entries);
         log.deletions.start_marker =
             StartMarker::stored_at(start_markers(entries).max().unwrap_or_default());
         log.become_ready(now, RecoveryReport::default());

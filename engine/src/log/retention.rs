@@ -8,6 +8,7 @@
 
 pub(crate) mod deletions;
 pub(crate) mod disk;
+pub(crate) mod shortening;
 pub(crate) mod start_marker;
 
 use std::path::PathBuf;
@@ -48,6 +49,11 @@ impl Log {
         self.deletions.is_replicated
     }
 
+    /// Keeps segments from expiring, while the wall clock may be wrong.
+    pub const fn pause_expiry(&mut self, is_paused: bool) {
+        self.deletions.is_expiry_paused = is_paused;
+    }
+
     /// Advances the log start offset (DeleteRecords) and deletes the segments entirely below it.
     ///
     /// - `offset` must not exceed the high watermark. An offset below the current start has no
@@ -81,9 +87,13 @@ impl Log {
         if offset > self.offsets.log_start() {
             self.move_log_start(offset, cause);
             self.delete_below_log_start(ops);
+        } else if offset > self.partition_start_offset() {
+            self.move_partition_start(self.partition_start_offset()..offset, cause);
         }
+
+        self.maybe_unmark_shortening(ops);
         self.check_invariants();
-        Ok(self.offsets.log_start())
+        Ok(self.partition_start_offset())
     }
 
     /// Removes the segments that end at or below the log's start.
@@ -134,6 +144,7 @@ impl Log {
         // The marker is missing if its write has failed, or if tiering was enabled since.
         self.deletions.start_marker.forget_failure();
         self.maybe_mark_start(ops);
+        self.maybe_unmark_shortening(ops);
         self.delete_obsolete_segments(now, ops);
 
         // The leader expires tiered records in the tier. Only a read-only tier can run out of them.
@@ -189,6 +200,9 @@ impl Log {
         let Some(retention_ms) = retention_ms else {
             return 0;
         };
+        if self.deletions.is_expiry_paused {
+            return 0;
+        }
 
         for index in 0..self.segments.len() {
             if !self.is_removable(index) {

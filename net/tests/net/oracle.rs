@@ -104,6 +104,7 @@ fn without_extensions(text: &str) -> String {
         "padding: \"\"",
         "has_all_deletions: false",
         "is_sick: false",
+        "clock_ms: 0",
         "unreachable_brokers: []",
         "nearly_full_log_dirs: []",
         "is_unreachable: false",
@@ -113,6 +114,7 @@ fn without_extensions(text: &str) -> String {
     // A nested structure is removed before the one that contains it.
     for extension in [
         "caller: Caller {",
+        "disk_report: DiskReport {",
         "responder: Responder {",
         "host: HostReport {",
         "usage: UsageReport {",

@@ -146,6 +146,24 @@ checks! {
     DiskFilling "disk-filling" Warning Node,
         "A disk will be full within a day if it keeps filling at its present rate.",
         FREE_SPACE;
+    RetentionBlocked "retention-blocked" Warning Node,
+        "Retention by disk cannot free a disk, so producers will be refused when it is full.",
+        "The node's log names the cause. Remove snapshots and other files, repair the object \
+         store, start the brokers that are down, or enlarge the disk.";
+    ReplicaShortened "replica-shortened" Warning Node,
+        "Replicas have deleted their oldest records for lack of room, so those have fewer copies.",
+        "Free or enlarge the disk, or use `millrace partition move`. If such a replica leads, \
+         start the others, or give up the records with `millrace topic trim`.";
+    MoveAwaitsRoom "move-awaits-room" Warning Node,
+        "A move waits, because the new replica would displace records on its disk or fill it.",
+        "Free or enlarge the disk, or run `millrace partition cancel TOPIC:P`.";
+    StrayDirectories "stray-directories" Warning Node,
+        "Directories of former replicas occupy disk space.",
+        "The node's log says why each was kept. Delete the *-stray directories in its log \
+         directories unless you need their records.";
+    ClockSkewed "clock-skewed" Warning Node,
+        "A node's clock is wrong or has jumped.",
+        "Check the time synchronization of its host.";
     DiskStalled "disk-stalled" Error Node,
         "A disk does not complete writes, so its node has given up its leaderships.",
         "The node's log names the directory. Check the device, and whether its file system is \

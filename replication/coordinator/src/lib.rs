@@ -123,6 +123,7 @@ pub struct GroupCoordinator {
     groups: BTreeMap<Arc<str>, Group>,
     cx: Context,
     is_loaded: bool,
+    is_expiry_paused: bool,
     /// The topics that were deleted while the partition was loading.
     deleted_while_loading: Vec<(String, Uuid)>,
     /// The delete requests that wait for an in-flight deletion of the same group to commit or fail.
@@ -140,6 +141,7 @@ impl GroupCoordinator {
             groups: BTreeMap::new(),
             cx: Context::new(config, seed),
             is_loaded: false,
+            is_expiry_paused: false,
             deleted_while_loading: Vec::new(),
             awaiting_deletion: Vec::new(),
             foreign: ForeignGroups::default(),
@@ -895,6 +897,11 @@ impl GroupCoordinator {
         }
     }
 
+    /// Keeps offsets and groups from expiring, while the wall clock may be wrong.
+    pub const fn pause_expiry(&mut self, is_paused: bool) {
+        self.is_expiry_paused = is_paused;
+    }
+
     /// Processes the timers that have expired.
     pub fn on_timer(&mut self, now: Now) {
         self.cx.now = now;
@@ -907,7 +914,9 @@ impl GroupCoordinator {
                 | Timer::Pending(name, _)
                 | Timer::Member(name, ..) => Arc::clone(name),
                 Timer::Expiry => {
-                    self.expire();
+                    if !self.is_expiry_paused {
+                        self.expire();
+                    }
                     self.set_expiry_timer();
                     continue;
                 }

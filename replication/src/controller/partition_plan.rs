@@ -21,6 +21,7 @@ use millrace_wire::Uuid;
 
 use super::cluster_state::{ClusterState, TopicRules};
 use super::directories::DIRECTORIES_SINCE;
+use super::recovery::SpaceRank;
 use crate::image::{Partition, Topic};
 use crate::record::{NO_LEADER_CHANGE, PartitionChangeRecord};
 use crate::report::Condition;
@@ -193,7 +194,9 @@ impl<'a> PartitionPlan<'a> {
         // weakened.
         let awaited =
             if self.adding.len() < self.removing.len() { &replicas } else { &self.adding };
-        if isr.is_empty() || !awaited.iter().all(|id| isr.contains(id)) {
+        // The replicas that are removed must not be the last ones with the oldest records.
+        let has_complete = isr.iter().any(|id| self.space_rank(*id) != SpaceRank::Shortened);
+        if !has_complete || !awaited.iter().all(|id| isr.contains(id)) {
             return;
         }
 
@@ -244,8 +247,9 @@ impl<'a> PartitionPlan<'a> {
         };
         let preferred =
             if self.election == Election::Preferred { self.replicas.first() } else { None };
-        let mut in_order = preferred.into_iter().chain([&self.old.leader]).chain(&self.replicas);
-        if let Some(leader) = in_order.find(|id| has_committed_records(id)) {
+        let in_order = preferred.into_iter().chain([&self.old.leader]).chain(&self.replicas);
+        let candidates = in_order.filter(|id| has_committed_records(id));
+        if let Some(leader) = candidates.min_by_key(|id| self.space_rank(**id)) {
             return ElectionResult::Clean(*leader);
         }
         if let [only] = self.replicas[..]
@@ -264,6 +268,10 @@ impl<'a> PartitionPlan<'a> {
         let mut in_order = best.iter().chain(&self.old.last_known_elr).chain(&self.replicas);
         let leader = in_order.find(|id| self.replicas.contains(id) && self.can_lead(**id));
         leader.map_or(ElectionResult::NoLeader, |id| ElectionResult::Unclean(*id))
+    }
+
+    fn space_rank(&self, id: BrokerId) -> SpaceRank {
+        self.state.space_rank(self.topic, self.old, id)
     }
 
     /// Whether a replica's broker is active and its log directory is online.

@@ -8,6 +8,7 @@
 //! - A follower that has committed records which the leader lacks replaces that leader.
 //! - A replica that cannot write leaves the ISR, unless no other member can lead.
 //! - A replica that lacks records leaves the ISR and is not eligible, if a member without known damage can lead.
+//! - A replica that is short of space or shortened stays in the ISR, but leads only if no better member can.
 //!
 //! Source: the unclean recovery that KIP-966 proposes.
 
@@ -27,6 +28,15 @@ use crate::types::BrokerId;
 /// How often partitions without a leader are examined while no report arrives, ms.
 const CHECK_MS: u64 = 400;
 
+/// How well a replica's disk suits a leader. The best comes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SpaceRank {
+    #[default]
+    Complete,
+    ShortOfSpace,
+    Shortened,
+}
+
 /// The latest reports of all brokers. A new controller starts without any; brokers repeat them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports {
@@ -34,6 +44,8 @@ pub(super) struct Reports {
     by_partition: BTreeMap<PartitionId, BTreeMap<BrokerId, (i64, ReplicaReport)>>,
     /// The replicas that have reported damage. A candidate does so in an additional, earlier report.
     damaged: BTreeSet<(PartitionId, BrokerId)>,
+    /// The replicas below the best rank. Unlike other reports, these outlast a leader epoch.
+    ranks: BTreeMap<(PartitionId, BrokerId), SpaceRank>,
     /// Since when an election has waited for missing reports, ms.
     waiting_since: BTreeMap<PartitionId, u64>,
     /// Partitions without a leader whose last ISR member has restarted uncleanly.
@@ -49,6 +61,7 @@ impl ClusterState {
         }
 
         self.reports.damaged.retain(|(_, id)| *id != broker);
+        self.reports.ranks.retain(|(_, id), _| *id != broker);
         self.reports.by_partition.retain(|_, replicas| {
             replicas.remove(&broker);
             !replicas.is_empty()
@@ -63,11 +76,31 @@ impl ClusterState {
                 if report.condition == Condition::Damaged {
                     self.reports.damaged.insert((key, broker));
                 }
-                self.reports.by_partition.entry(key).or_default().insert(broker, (epoch, report));
+                if report.condition == Condition::ShortOfSpace {
+                    self.reports.ranks.insert((key, broker), SpaceRank::ShortOfSpace);
+                } else if report.condition == Condition::Shortened {
+                    self.reports.ranks.insert((key, broker), SpaceRank::Shortened);
+                } else {
+                    self.reports
+                        .by_partition
+                        .entry(key)
+                        .or_default()
+                        .insert(broker, (epoch, report));
+                }
                 // This makes the next `plan_recovery` evaluate the report at once.
                 self.reports.next_check_ms = 0;
             }
         }
+    }
+
+    pub(super) fn space_rank(
+        &self,
+        topic: &Topic,
+        partition: &Partition,
+        id: BrokerId,
+    ) -> SpaceRank {
+        let key = PartitionId::new(topic.id, partition.index);
+        self.reports.ranks.get(&(key, id)).copied().unwrap_or_default()
     }
 
     /// Defers the election of `broker`, which may have lost records, wherever it is the last ISR member.
@@ -168,8 +201,13 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
     state.reports.waiting_since =
         state.replicas.leaderless().filter(is_waiting).map(since).collect();
 
-    let Reports { by_partition, waiting_since, .. } = &state.reports;
-    let unreported = waiting_since.keys().filter(|key| !by_partition.contains_key(key));
+    let Reports { by_partition, waiting_since, ranks, .. } = &state.reports;
+    let badly_led = ranks.keys().filter_map(|(key, broker)| {
+        let (_, partition) = state.partition(*key)?;
+        (partition.leader == *broker).then_some(key)
+    });
+    let unreported =
+        waiting_since.keys().chain(badly_led).filter(|key| !by_partition.contains_key(key));
     let changes = by_partition.keys().chain(unreported).filter_map(|key| {
         let is_overdue =
             waiting_since.get(key).is_some_and(|since| now_ms.saturating_sub(*since) >= timeout_ms);
@@ -248,7 +286,12 @@ fn plan_partition(
     }
 
     let unwritable = state.reported(topic, partition, Condition::Unwritable);
-    let (leaving, _) = unwritable.into_iter().find(|(id, _)| partition.isr.contains(id))?;
+    let Some((leaving, _)) = unwritable.into_iter().find(|(id, _)| partition.isr.contains(id))
+    else {
+        let is_badly_led =
+            state.space_rank(topic, partition, partition.leader) != SpaceRank::Complete;
+        return if is_badly_led { plan(BrokerTransition::None).record() } else { None };
+    };
     let has_others =
         partition.isr.iter().any(|id| *id != leaving && state.can_lead(partition, *id));
     if has_others { plan(BrokerTransition::Stopped(leaving)).record() } else { None }
@@ -266,6 +309,7 @@ fn replaceable_replica(
     let is_intact = |id: &BrokerId| {
         let faults = [Condition::Incomplete, Condition::Damaged, Condition::Unwritable];
         state.can_lead(partition, *id)
+            && state.space_rank(topic, partition, *id) != SpaceRank::Shortened
             && !faults.into_iter().any(|condition| reports(*id, condition))
     };
 

@@ -1,6 +1,7 @@
 //! Builds a new image by replaying records into a draft. This is the only way to change an image.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millrace_wire::{PartitionId, Uuid};
@@ -62,17 +63,28 @@ pub struct ImageDraft {
     base: Image,
     pub(super) image: Image,
     touched: Touched,
+    deleted_topics: BTreeSet<Uuid>,
 }
 
 impl ImageDraft {
     /// Creates a draft from `base`.
     pub fn new(base: &Image) -> Self {
-        Self { base: base.clone(), image: base.clone(), touched: Touched::default() }
+        Self {
+            base: base.clone(),
+            image: base.clone(),
+            touched: Touched::default(),
+            deleted_topics: BTreeSet::new(),
+        }
     }
 
     /// Returns the current state, for decisions that are made before the draft is finished.
     pub const fn image(&self) -> &Image {
         &self.image
+    }
+
+    /// Returns the ids of the topics whose deletion this draft has replayed.
+    pub const fn deleted_topics(&self) -> &BTreeSet<Uuid> {
+        &self.deleted_topics
     }
 
     /// Applies the record at `offset` of the metadata log. For the records of a snapshot, `offset`
@@ -299,6 +311,7 @@ impl ImageDraft {
 
     fn remove_topic(&mut self, id: Uuid) -> Result<(), ReplayError> {
         let topic = self.image.topics.remove(id)?;
+        self.deleted_topics.insert(id);
         self.touched.topics.insert(id);
 
         let resource = ConfigResource::topic(&topic.name);

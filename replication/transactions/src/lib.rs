@@ -168,6 +168,7 @@ pub struct TxnCoordinator {
     unconfirmed: Unconfirmed,
     check_at: Option<Mono>,
     expire_at: Option<Mono>,
+    is_expiry_paused: bool,
     effects: Vec<Effect>,
 }
 
@@ -185,6 +186,7 @@ impl TxnCoordinator {
             unconfirmed: Unconfirmed::new(),
             check_at: None,
             expire_at: None,
+            is_expiry_paused: false,
             effects: Vec::new(),
         }
     }
@@ -719,7 +721,9 @@ impl TxnCoordinator {
 
         if self.expire_at.is_some_and(|at| at <= now.mono) {
             self.expire_at = Some(now.mono.plus_ms(self.config.expiration_check_ms.max(1)));
-            self.expire();
+            if !self.is_expiry_paused {
+                self.expire();
+            }
             self.check_invariants();
         }
     }
@@ -778,6 +782,11 @@ impl TxnCoordinator {
             tracking.is_reported = true;
             self.effects.push(Effect::TimedOut { transactional_id: id });
         }
+    }
+
+    /// Keeps transactional ids from expiring, while the wall clock may be wrong.
+    pub const fn pause_expiry(&mut self, is_paused: bool) {
+        self.is_expiry_paused = is_paused;
     }
 
     /// Removes the transactional ids that have been unused for the expiration time.

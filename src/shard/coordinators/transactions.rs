@@ -291,6 +291,7 @@ impl CoordinatorsMut<'_> {
     pub(super) fn on_txn_coordinator_due(&mut self, id: PartitionId) {
         self.replenish_ids();
         let Some(hosted) = self.state.txns.hosted.get_mut(&id) else { return };
+        hosted.coordinator.pause_expiry(!self.cx.may_expire());
         hosted.coordinator.on_timer(self.cx.now, &mut self.state.transactions.ids);
         self.drain_transactions(id);
     }

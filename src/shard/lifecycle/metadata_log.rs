@@ -186,6 +186,7 @@ impl Supervisor<'_> {
     /// Continues startup with the replayed image, or with the quorum if the node belongs to one.
     fn end_replay(&mut self) {
         let Some(draft) = self.lifecycle.start.draft.take() else { return };
+        let deleted_topics = draft.deleted_topics().clone();
         let (image, _) = draft.finish();
         let stored = self.stored_state(&image);
         if self.cx.setup.membership().is_some() && !stored.is_joined(&self.cx.setup) {
@@ -196,7 +197,9 @@ impl Supervisor<'_> {
 
         match stored.start_mode(&self.cx.setup) {
             Err(error) => return self.cx.fail(error.to_string()),
-            Ok(StartMode::OwnController) => return self.on_metadata_caught_up(image),
+            Ok(StartMode::OwnController) => {
+                return self.on_metadata_caught_up(image, deleted_topics);
+            }
             Ok(StartMode::ControllerQuorum) => self.enter_controller_quorum(),
             Ok(StartMode::JoinedQuorum) => {}
         }

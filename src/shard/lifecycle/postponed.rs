@@ -18,6 +18,7 @@ use tracing::{info, warn};
 
 use crate::logging::target;
 use crate::shard::context::MessageBatch;
+use crate::shard::context::move_id::DELETE;
 use crate::shard::lifecycle::{Supervisor, token};
 use crate::shard::replicas::ReplicaMessage;
 
@@ -135,6 +136,10 @@ impl Supervisor<'_> {
             Some(Job::Sync { dir, directory, name }) => {
                 let parent = self.cx.setup.log_dirs[dir].path.display();
                 info!(target: target::STORAGE, "{parent}: {directory} is renamed to {name}");
+                if name.ends_with(DELETE) {
+                    let path = self.cx.setup.log_dirs[dir].path.join(name);
+                    self.lifecycle.postponed.jobs.push_back(Job::Reclaim { path });
+                }
                 self.cx.send_all(|| ReplicaMessage::Vacated { dir, directory: directory.clone() });
             }
         }

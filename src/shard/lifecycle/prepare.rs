@@ -7,10 +7,11 @@ use bytes::Bytes;
 use millrace_engine::partition_metadata::CLEAN_SHUTDOWN_FILE;
 use millrace_io::IoErrorKind;
 use millrace_io::task::Io;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::logging::target;
 use crate::setup::Setup;
+use crate::shard::context::move_id::DELETE;
 use crate::shard::lifecycle::errors::{StartError, optional};
 use crate::shard::lifecycle::postponed::Job;
 
@@ -92,6 +93,16 @@ async fn rename_strays(
     let mut renames = Vec::new();
     for Rename { dir, from, to } in &strays {
         let parent = &setup.dir(*dir).path;
+        renames.push(io.rename(parent.join(from), parent.join(to)));
+        if to.ends_with(DELETE) {
+            info!(
+                target: target::STORAGE,
+                partition = from, event = "replica_deleted",
+                "deleting the replica because its topic was deleted while this node was down"
+            );
+            continue;
+        }
+
         warn!(
             target: target::STORAGE,
             "{}: {from} is not a replica of this node, as after a move or a deletion; it is \
@@ -99,12 +110,13 @@ async fn rename_strays(
              moved replica is deleted automatically once its partition is healthy",
             parent.display()
         );
-        renames.push(io.rename(parent.join(from), parent.join(to)));
     }
 
     let mut postponed = Vec::new();
     for (Rename { dir, from, to }, rename) in strays.into_iter().zip(renames) {
         match rename.await {
+            // Startup does not wait for the removal. If it fails, the next startup repeats it.
+            Ok(()) if to.ends_with(DELETE) => drop(io.remove(setup.dir(dir).path.join(to))),
             Ok(()) => {}
             Err(error) if error.kind == IoErrorKind::NoSpace => {
                 warn!(

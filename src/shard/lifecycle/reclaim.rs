@@ -67,7 +67,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Returns the deletion of a stray that has been redundant for `log.segment.delete.delay.ms`.
+    /// Returns the deletion of a stray that has been redundant for `log.segment.delete.delay.ms`,
+    /// or at once if its disk needs the space.
     pub(super) fn next_reclaim(&mut self) -> Option<Job> {
         if self.lifecycle.replaced.is_empty() {
             return None;
@@ -81,7 +82,11 @@ impl Supervisor<'_> {
         let delay_ms = topic_config::view(&cx.setup, &cx.image)
             .unsigned(setting!("log.segment.delete.delay.ms"));
         let position = self.lifecycle.replaced.iter().rposition(|stray| {
-            stray.redundant_since.is_some_and(|since| since.plus_ms(delay_ms) <= cx.now.mono)
+            let is_scarce =
+                cx.disk_budgets.get(stray.dir).is_some_and(|budget| budget.usage().is_scarce());
+            stray
+                .redundant_since
+                .is_some_and(|since| is_scarce || since.plus_ms(delay_ms) <= cx.now.mono)
                 && cx.directory_ids[stray.dir].is_some()
                 && stray.is_redundant(&cx.image)
         })?;

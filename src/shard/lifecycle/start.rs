@@ -76,6 +76,8 @@ pub(super) struct Start {
     pub(super) partition_dirs: BTreeMap<PartitionId, Vec<usize>>,
     /// The stray partition directories, each with the index of its log directory.
     pub(super) strays: Vec<(usize, String)>,
+    /// The ids of the topics whose deletion this startup has replayed.
+    pub(super) deleted_topics: BTreeSet<Uuid>,
     pub(super) renamed_in: BTreeSet<usize>,
     /// The partitions that were moved to a log directory that is missing.
     pub(super) moved_away: BTreeSet<PartitionId>,
@@ -198,8 +200,13 @@ impl Supervisor<'_> {
 
     /// Compares the subdirectories with the metadata that was replayed or fetched, after which a
     /// task completes their moves and inspects the suspect ones.
-    pub(crate) fn on_metadata_caught_up(&mut self, image: Arc<Image>) {
+    pub(crate) fn on_metadata_caught_up(
+        &mut self,
+        image: Arc<Image>,
+        deleted_topics: BTreeSet<Uuid>,
+    ) {
         self.lifecycle.start.image = Some(Arc::clone(&image));
+        self.lifecycle.start.deleted_topics = deleted_topics;
         let moves = self.resolve_moves();
         let suspects = self.classify_directories(&image);
 

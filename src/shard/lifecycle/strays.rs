@@ -5,6 +5,9 @@
 //! `<topic>-<partition>.<32 hex digits>-stray` and left for the operator, unless its replica was
 //! only replaced (`reclaim.rs`). Directories that were being deleted (`…-delete`) are removed.
 //!
+//! A replica whose topic was deleted while the node was down is removed too, but only if startup has
+//! replayed that deletion. Metadata that was recovered from an old copy also lacks topics.
+//!
 //! Only directories that look like partitions are renamed. The topic id is read only if no Millrace
 //! checkpoint vouches for the directory. A directory without `partition.metadata` is accepted,
 //! because the process may have crashed while creating it. Kafka treats it as a stray, because
@@ -139,7 +142,9 @@ pub(super) async fn inspect(io: &Io, setup: &Setup, suspects: Suspects) -> Inspe
         }
     }
     for (dir, directory, id, read) in reads {
-        if read.await.is_ok_and(|content| names_other_topic(&content, &directory, id)) {
+        let topic = read.await.ok().and_then(|content| topic_id(&content, &directory));
+        if let Some(topic) = topic.filter(|topic| *topic != id.topic) {
+            inspection.topics.insert((dir, directory.clone()), topic);
             inspection.strays.push((dir, directory));
         } else {
             inspection.partitions.push((dir, id));
@@ -148,10 +153,10 @@ pub(super) async fn inspect(io: &Io, setup: &Setup, suspects: Suspects) -> Inspe
     inspection
 }
 
-/// Whether the `partition.metadata` of `directory` has another topic id than `id`.
-fn names_other_topic(content: &[u8], directory: &str, id: PartitionId) -> bool {
+/// Returns the topic id in the `partition.metadata` of `directory`.
+fn topic_id(content: &[u8], directory: &str) -> Option<Uuid> {
     match read_partition_metadata(content) {
-        Ok(topic) => topic != id.topic,
+        Ok(topic) => Some(topic),
         Err(error) => {
             warn!(
                 target: target::STORAGE,
@@ -159,7 +164,7 @@ fn names_other_topic(content: &[u8], directory: &str, id: PartitionId) -> bool {
                 "cannot read {PARTITION_METADATA_FILE}: {error}; assuming that the directory \
                  belongs to the topic of that name"
             );
-            false
+            None
         }
     }
 }
@@ -233,11 +238,22 @@ impl Supervisor<'_> {
             start.on_disk.names[dir].remove(&from);
             start.renamed_in.insert(dir);
 
+            // A directory that no checkpoint lists may be a backup that the operator has put there.
+            let topic_id = topics.get(&(dir, from.clone()));
+            if topic_id.is_some_and(|id| {
+                start.deleted_topics.contains(id) && start.on_disk.vouches_for(dir, &from, *id)
+            }) && let Some((topic, index)) = partition_of(&from)
+            {
+                let to = suffixed_name(topic, index, self.cx.random.uuid().0, DELETE);
+                renames.push(Rename { dir, from, to });
+                continue;
+            }
+
             let current = partition_of(&from).and_then(|(name, index)| {
                 image.topic(name).filter(|topic| topic.partition(index).is_some())
             });
             let unique = match current {
-                Some(topic) if topics.get(&(dir, from.clone())) == Some(&topic.id) => {
+                Some(topic) if topic_id == Some(&topic.id) => {
                     MoveId::new(topic.id, self.cx.random.u64()).0
                 }
                 Some(_) | None => self.cx.random.uuid().0,

@@ -166,6 +166,7 @@ impl MetadataMut<'_> {
             | Channel::Transactions(_)
             | Channel::Shares(_)
             | Channel::Repair(_)
+            | Channel::Disks(_)
             | Channel::Witness(_)
             | Channel::Source(..) => return None,
         };
@@ -237,6 +238,7 @@ impl MetadataMut<'_> {
                 | Channel::Transactions(_)
                 | Channel::Shares(_)
                 | Channel::Repair(_)
+                | Channel::Disks(_)
                 | Channel::Source(..),
                 _,
             ) => {}

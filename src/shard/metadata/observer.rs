@@ -418,9 +418,10 @@ impl MetadataMut<'_> {
             && !member.has_begun
         {
             member.has_begun = true;
+            let deleted_topics = member.observer.draft.deleted_topics().clone();
             let (image, _) = member.observer.take_image();
             member.applied = member.observer.offset();
-            self.state.events.push_back(MetadataEvent::CaughtUp(image));
+            self.state.events.push_back(MetadataEvent::CaughtUp { image, deleted_topics });
         }
     }
 

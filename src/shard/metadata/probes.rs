@@ -306,6 +306,13 @@ impl MetadataMut<'_> {
         let is_peer = responder.node_id >= 0
             && *responder.cluster_id == *self.cx.cluster_id
             && responder.process_id != self.state.identity.process_id;
+        if is_peer {
+            self.cx.record_peer_clock(
+                BrokerId(responder.node_id),
+                reply.clock_ms,
+                sent.uploaded_at,
+            );
+        }
         self.set_probe_outcome(number, is_peer.then_some(responder));
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use millrace_io::ShardId;
 use millrace_net::messages::broker_heartbeat::{EpochStart, ReplicaState};
 use millrace_replication::BrokerId;
-use millrace_replication::report::{Condition, ReplicaReport};
+use millrace_replication::report::ReplicaReport;
 
 use crate::shard::context::BrokerRequest;
 use crate::shard::metadata::MetadataMut;
@@ -24,11 +24,11 @@ pub(super) struct CollectedReports {
 
 impl CollectedReports {
     fn all(&self) -> impl Iterator<Item = &ReplicaReport> {
-        // Reports of downloads can last indefinitely, so they must not displace the others.
+        // Lasting reports must not displace the others.
         let reports = || self.by_shard.values().flatten();
-        let urgent = reports().filter(|report| report.condition != Condition::Downloaded);
-        let downloads = reports().filter(|report| report.condition == Condition::Downloaded);
-        urgent.chain(downloads).take(REPORTS_MAX)
+        let urgent = reports().filter(|report| !report.condition.is_lasting());
+        let lasting = reports().filter(|report| report.condition.is_lasting());
+        urgent.chain(lasting).take(REPORTS_MAX)
     }
 
     /// Whether the next heartbeat has news and must not wait for its interval.

@@ -122,7 +122,12 @@ impl Witness {
                 }
                 Check::Large.send(cx, network, broker);
             }
-            PeerEvent::Response(..) => *responded_at = cx.now.mono,
+            PeerEvent::Response(sent, frame) => {
+                *responded_at = cx.now.mono;
+                if let Some(response) = sent.response::<ApiVersionsRequest>(frame) {
+                    cx.record_peer_clock(broker, response.clock_ms, sent.uploaded_at);
+                }
+            }
             PeerEvent::Lost => {}
         }
     }

@@ -69,6 +69,8 @@ pub(crate) enum Channel {
     Probe(u32),
     /// Checks whether a broker responds at its inter-broker listener (shard 0 only).
     Witness(BrokerId),
+    /// Reports the state of this broker's disks to another (shard 0 only).
+    Disks(BrokerId),
     /// Connects the mirror task with this number to its source, as an ordinary client.
     Source(u32, SourceChannel),
 }
@@ -160,7 +162,7 @@ pub(crate) struct InFlightRequest {
     pub number: u64,
     correlation_id: i32,
     /// When the peer should have the whole request.
-    uploaded_at: Mono,
+    pub uploaded_at: Mono,
     /// The longest silence after that.
     wait_ms: u64,
 }

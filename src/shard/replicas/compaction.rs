@@ -279,7 +279,8 @@ impl CompactionsMut<'_> {
         }
 
         let granted = self.state.awaited_map.take();
-        let chosen = if settings.is_enabled { self.dirtiest(cx) } else { None };
+        // A compaction expires tombstones, and records the time from which the others age.
+        let chosen = if settings.is_enabled && cx.may_expire() { self.dirtiest(cx) } else { None };
         let Some(Candidate { id, slot, dirty_offsets }) = chosen else {
             self.schedule(now.mono.plus_ms(settings.backoff_ms));
             return;

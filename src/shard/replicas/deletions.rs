@@ -126,7 +126,7 @@ impl Partition {
             return;
         }
 
-        let log_start = self.log.log_start_offset().0;
+        let log_start = self.log.partition_start_offset().0;
         for deletion in std::mem::take(&mut replica.deletions.waiting) {
             match deletion.result(cx, &replica.role, log_start) {
                 Some(result) => cx.respond(deletion.ticket, OwnerResponse::DeletedRecords(result)),

@@ -476,6 +476,15 @@ impl Replicas {
                 {
                     wake_by(now.plus_ms(throttle_ms));
                 }
+                (State::Fetching, Some(partition))
+                    if from.is_catching_up
+                        && partition.is_below_high_watermark()
+                        && partition.awaits_room(cx) =>
+                {
+                    // The leader may delete what has been copied so far, which makes room.
+                    *state = State::Trimming;
+                    seeking.push((id, OffsetSpec::Earliest));
+                }
                 // Records from the previous leader or from clients may still wait for the disk.
                 (State::Fetching, Some(partition @ Partition { log, .. }))
                     if log.is_running()
@@ -775,7 +784,7 @@ impl Replicas {
     /// Advances the log start offset to the leader's.
     pub(super) fn follow_log_start(&mut self, cx: &mut Context, id: PartitionId, log_start: i64) {
         if let Some(partition) = self.partitions.get_mut(id)
-            && Offset(log_start) > partition.log.log_start_offset()
+            && Offset(log_start) > partition.log.partition_start_offset()
             && Offset(log_start) <= partition.log.high_watermark()
         {
             // A start offset above the high watermark is applied after a later response.

@@ -15,7 +15,7 @@ use millrace_replication::controller::ELR_VERSION;
 use millrace_replication::image::Partition;
 use millrace_replication::isr::{FollowerFetch, LagCheck, Leading};
 use millrace_replication::{BrokerId, Image};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::logging::target;
 use crate::metrics::counters::Stage;
@@ -432,6 +432,9 @@ impl Replicas {
                 self.advance_replica(cx, id);
                 if let Some(partition) = self.partitions.get_mut(id) {
                     partition.settle_deletions(cx);
+                    if partition.skip_unheld_start(cx) {
+                        self.partitions.touch_id(id);
+                    }
                 }
             }
         }
@@ -446,7 +449,13 @@ impl Replicas {
             self.count_replicas(cx);
 
             let had_unwritable = self.reports.has_unwritable();
-            self.reports.send(cx, &self.partitions, &self.rebuilds, self.opener.has_new_disks());
+            self.reports.send(
+                cx,
+                &self.partitions,
+                &self.rebuilds,
+                &self.space,
+                self.opener.has_new_disks(),
+            );
             if had_unwritable && !self.reports.has_unwritable() {
                 self.followers.resume(cx, &mut self.deadlines);
             }
@@ -475,6 +484,7 @@ impl Replicas {
         let mut followed = 0;
         let mut ahead = 0;
         let mut waiting = 0;
+        let mut without_room = 0;
         for partition in self.partitions.iter() {
             let Some(replica) = &partition.replica else { continue };
             match &replica.role {
@@ -485,11 +495,19 @@ impl Replicas {
                 Role::Following { is_ahead, .. } => {
                     followed += 1;
                     ahead += u64::from(*is_ahead);
+                    without_room += u64::from(out_of_sync > 0 && partition.awaits_room(cx));
                 }
                 Role::Waiting => waiting += 1,
             }
         }
 
+        if without_room > cx.counters.replicas_awaiting_room.get() {
+            warn!(
+                target: target::REPLICATION,
+                "{without_room} replicas that are moving to this broker wait for room on its disk"
+            );
+        }
+        cx.counters.replicas_awaiting_room.set(without_room);
         cx.counters.partitions_under_replicated.set(under_replicated);
         cx.counters.partitions_under_min_isr.set(under_min_isr);
         cx.counters.partitions_followed.set(followed);

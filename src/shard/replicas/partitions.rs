@@ -435,6 +435,7 @@ impl Partitions {
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
         };
         partition.join_disk_budget(cx);
+        partition.log.pause_expiry(!cx.may_expire());
 
         let key = self.slab.insert(Box::new(partition));
         assert_eq!(LOG_OWNER_BASE + key.slot, owner, "the reserved slot was taken");
@@ -450,6 +451,7 @@ impl Partitions {
         let keys: Vec<Key> = self.by_id.values().copied().collect();
         for key in keys {
             if let Some(partition) = self.slab.get_mut(key) {
+                partition.skip_unheld_start(cx);
                 partition.log.enforce_retention(cx.now, &mut cx.ops);
                 self.touch(key.slot);
             }
@@ -790,6 +792,25 @@ impl Replicas {
 
         let next = cx.now.mono.plus_ms(cx.setup.storage.retention_check_ms);
         self.deadlines.add(next, Timer::Retention);
+    }
+
+    /// Pauses or resumes expiry in all logs, because the node has lost or gained trust in its time.
+    #[cold]
+    pub(crate) fn on_clock_changed(&mut self, cx: &mut Context) {
+        for key in self.partitions.by_id.values() {
+            if let Some(partition) = self.partitions.slab.get_mut(*key) {
+                partition.log.pause_expiry(!cx.may_expire());
+            }
+        }
+
+        if !cx.may_expire() || !cx.is_serving() {
+            return;
+        }
+        // The checks that fell into the pause are not due again for a long time.
+        self.compactions().end_backoff(cx);
+        if self.space.has_retention_begun() {
+            self.partitions.enforce_retention(cx);
+        }
     }
 
     pub(super) fn schedule_producer_expiry(&mut self, cx: &Context) {

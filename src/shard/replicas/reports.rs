@@ -18,6 +18,7 @@ use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::integrity::rebuild::Rebuilds;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
+use crate::shard::replicas::space::{Space, SpaceMessage};
 use crate::shard::replicas::{ReplicaNotice, Timer};
 
 /// Followers are checked this many times per `replica.lag.time.max.ms`, and at least every
@@ -184,11 +185,15 @@ impl Reports {
         cx: &mut Context,
         partitions: &Partitions,
         rebuilds: &Rebuilds,
+        space: &Space,
         has_new_disks: bool,
     ) {
         self.find_unwritable_dirs(cx, partitions);
         let mut reports = Vec::new();
         for partition in partitions.iter() {
+            reports.extend(
+                space.condition(cx, partition).map(|condition| plain_report(partition, condition)),
+            );
             let Some(report) = self.report_of(cx, partition, rebuilds, has_new_disks) else {
                 reports.extend(download_report(partition));
                 continue;
@@ -201,6 +206,13 @@ impl Reports {
                 reports.push(ReplicaReport { condition: Condition::Damaged, log, ..report });
             }
             reports.push(report);
+        }
+
+        let shortened =
+            reports.iter().filter(|report| report.condition == Condition::Shortened).count();
+        cx.counters.replicas_shortened.set(shortened as u64);
+        if shortened > 0 {
+            cx.send(ShardId(0), SpaceMessage::HasShortened);
         }
 
         let is_making_way = !cx.setup.manages_own_quorum()
@@ -307,13 +319,18 @@ fn download_report(partition: &Partition) -> Option<ReplicaReport> {
         && log.local_start_offset() <= log.log_start_offset()
         && log.quarantined_segments().next().is_none();
 
-    is_downloaded.then(|| ReplicaReport {
+    is_downloaded.then(|| plain_report(partition, Condition::Downloaded))
+}
+
+/// Returns a report without a summary of the log.
+fn plain_report(partition: &Partition, condition: Condition) -> ReplicaReport {
+    ReplicaReport {
         topic: partition.id.topic,
         partition: partition.id.index,
-        leader_epoch: log.spec().leader_epoch.0,
-        condition: Condition::Downloaded,
+        leader_epoch: partition.log.spec().leader_epoch.0,
+        condition,
         log: LogSummary::default(),
-    })
+    }
 }
 
 /// Returns the log directories whose file system was found full or read-only.

@@ -4,42 +4,78 @@
 //!
 //! Log directories on one file system share a budget, and the first of them stands for the disk.
 
+mod decision;
+mod peers;
 mod policy;
 mod retention;
+mod room;
+mod shortened;
+mod survey;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use millrace_engine::{DeletedRecords, DeletionCause, DiskUsage, Offset, SpaceLevel};
+use millrace_io::deadlines::earliest;
 use millrace_io::{Mono, ShardId};
+use millrace_net::messages::api_versions::{DiskDeletion, DiskReport, DiskShortage};
+use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
+use millrace_replication::report::Condition;
+use millrace_wire::Uuid;
 use tracing::{info, warn};
 
-use self::retention::{Rounds, Survey};
+use self::peers::{Peers, REPORT_MS};
+use self::retention::Rounds;
+use self::room::Room;
+use self::survey::Survey;
 use crate::logging::target;
-use crate::shard::context::{Context, PartitionId};
+use crate::shard::context::{Context, Message, PartitionId};
+use crate::shard::network::{Channel, Network, PeerEvent};
+use crate::shard::replicas::integrity::rebuild::Mismatch;
 use crate::shard::replicas::{Partition, ReplicaEvent, ReplicaMessage, Replicas, Timer};
 
 /// The logs on a disk that stays low on space are visited this often, in milliseconds.
 const RELEASE_MS: u64 = 500;
-/// A log without a write for this many milliseconds loses its preallocation before any loses records.
-const QUIET_MS: i64 = 1_000;
+/// The rounds and reports outlast their last reason by this many milliseconds, to withdraw their effects.
+const LINGER_MS: u64 = 10_000;
 
-/// The steps of a round of retention by disk.
+/// The steps of retention by disk. `dir` is the first log directory on a disk.
 #[derive(Debug)]
 pub(crate) enum SpaceMessage {
-    /// Shard 0 requests the receiver's segments on the disk of this log directory.
-    RequestSurvey(usize),
+    /// Shard 0 requests the receiver's logs, with enough of their segments to free `bytes`.
+    RequestSurvey { dir: usize, bytes: u64 },
     /// The response to [`Self::RequestSurvey`].
     Survey(usize, Box<Survey>),
-    /// The receiver frees a log's segments up to an offset.
+    /// The receiver frees a partition's segments up to an offset.
     Evict(PartitionId, Offset),
+    /// The receiver frees a follower's segments up to an offset, which the partition keeps.
+    Shorten(PartitionId, Offset),
+    /// The receiver copies a shortened replica again.
+    Restore(PartitionId),
+    /// The replicas of these topics on the disk should not lead.
+    Yield { dir: usize, topics: Arc<BTreeSet<Uuid>> },
+    /// The sender has a shortened replica, which needs rounds even if retention by disk is off.
+    HasShortened,
+    /// Another broker reports its disks to shard 0.
+    Report(Box<DiskReport>),
+    /// A follower has deleted records, because most replicas lack room.
+    FollowerDeleted(DiskDeletion),
+}
+
+impl From<SpaceMessage> for Message {
+    fn from(message: SpaceMessage) -> Self {
+        ReplicaMessage::Space(message).into()
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Space {
     disks: BTreeMap<usize, Disk>,
     check_at: Option<Mono>,
+    peers: Peers,
+    /// Until when shard 0 runs rounds and reports to the other brokers.
+    active_until: Mono,
     /// Whether `log.initial.task.delay.ms` has passed, before which no retention limit applies.
     has_retention_begun: bool,
 }
@@ -49,12 +85,61 @@ struct Disk {
     level: SpaceLevel,
     release_at: Mono,
     rounds: Rounds,
+    /// The topics of the latest [`SpaceMessage::Yield`].
+    yielding: Arc<BTreeSet<Uuid>>,
 }
 
 impl Space {
     pub(super) const fn on_retention_begun(&mut self) {
         self.has_retention_begun = true;
     }
+
+    pub(super) const fn has_retention_begun(&self) -> bool {
+        self.has_retention_begun
+    }
+
+    /// Returns why the controller should prefer other replicas as the leader, if it should.
+    pub(super) fn condition(&self, cx: &Context, partition: &Partition) -> Option<Condition> {
+        if partition.log.is_shortened() {
+            return Some(Condition::Shortened);
+        }
+
+        let is_yielding = self.disks.iter().any(|(dir, disk)| {
+            disk.yielding.contains(&partition.id.topic) && partition.is_on_disk_of(cx, *dir)
+        });
+        is_yielding.then_some(Condition::ShortOfSpace)
+    }
+
+    /// Sends the reports that are due to the other brokers.
+    fn report(&mut self, cx: &mut Context, network: &mut Network) {
+        let shortage = |dir: usize| {
+            let (capacity, lacking) =
+                self.disks.get(&first_dir_on_disk(cx, dir))?.rounds.shortage();
+            // A disk that has not been surveyed yet is omitted.
+            (capacity > 0).then_some(DiskShortage {
+                directory_id: cx.directory_ids[dir]?,
+                capacity_bytes: i64::try_from(capacity).unwrap_or(i64::MAX),
+                lacking_bytes: i64::try_from(lacking).unwrap_or(i64::MAX),
+            })
+        };
+
+        let disks: Vec<_> = cx.online_log_dirs().filter_map(shortage).collect();
+        if !disks.is_empty() {
+            let shortened = self.disks.values().flat_map(|disk| disk.rounds.shortened());
+            self.peers.send(cx, network, &disks, shortened);
+        }
+    }
+}
+
+fn first_dir_on_disk(cx: &Context, dir: usize) -> usize {
+    (0..dir)
+        .find(|other| Arc::ptr_eq(&cx.disk_budgets[*other], &cx.disk_budgets[dir]))
+        .unwrap_or(dir)
+}
+
+/// Returns how much a move may add to a log directory before retention by disk would delete records.
+pub(super) fn room_for_moves(cx: &Context, dir: usize) -> u64 {
+    cx.disk_budgets.get(dir).map_or(u64::MAX, |budget| Room::for_moves(budget))
 }
 
 impl Partition {
@@ -63,6 +148,23 @@ impl Partition {
         if let Some(budget) = cx.disk_budgets.get(self.log_dir) {
             self.log.set_disk_budget(Arc::clone(budget), cx.id, is_internal_topic(&self.topic));
         }
+    }
+
+    /// Whether the replica is being added to a disk on which it would displace records or stop producers.
+    #[cold]
+    pub(super) fn awaits_room(&self, cx: &Context) -> bool {
+        let own_id = BrokerId(cx.setup.node_id);
+        let is_being_added = cx.partition_metadata(self.id).is_some_and(|metadata| {
+            metadata.adding_replicas.contains(&own_id) && !metadata.isr.contains(&own_id)
+        });
+        is_being_added
+            && !is_internal_topic(&self.topic)
+            && (self.log.disk_usage().level != SpaceLevel::Ample
+                || room_for_moves(cx, self.log_dir) == 0)
+    }
+
+    fn is_leading(&self) -> bool {
+        self.replica.as_ref().is_none_or(|replica| replica.is_leading())
     }
 
     fn is_on_disk_of(&self, cx: &Context, dir: usize) -> bool {
@@ -78,30 +180,58 @@ impl Replicas {
         }
     }
 
-    pub(super) fn on_space_due(&mut self, cx: &mut Context) {
+    pub(super) fn on_space_due(&mut self, cx: &mut Context, network: &mut Network) {
         self.space.check_at = None;
         if !cx.is_serving() {
             return;
         }
 
-        let mut next = None;
+        let now = cx.now.mono;
+        if cx.settings.retention_disk_percent.is_some() && cx.setup.has_broker() {
+            self.space.active_until = now.plus_ms(LINGER_MS);
+        }
+        let is_active = cx.id == ShardId(0) && now < self.space.active_until;
+        self.space.peers.connect(cx, network, is_active);
+
+        let mut next = is_active.then(|| now.plus_ms(REPORT_MS));
         for dir in 0..cx.disk_budgets.len() {
-            let budget = &cx.disk_budgets[dir];
-            if cx.disk_budgets[..dir].iter().any(|other| Arc::ptr_eq(other, budget)) {
+            if first_dir_on_disk(cx, dir) != dir {
                 continue;
             }
+            let budget = &cx.disk_budgets[dir];
             if cx.id == ShardId(0) {
                 budget.set_percent_max(cx.settings.retention_disk_percent);
             }
 
             let usage = budget.usage();
             self.follow_level(cx, dir, usage);
-            if cx.id == ShardId(0) {
+            if is_active {
                 let rounds = &mut self.space.disks.entry(dir).or_default().rounds;
-                next = next.into_iter().chain(rounds.advance(cx, dir, usage)).min();
+                next = earliest([next, rounds.advance(cx, &mut self.space.peers, dir, usage)]);
             }
         }
+
+        if is_active {
+            let blocked = self.space.disks.values().filter(|disk| disk.rounds.is_blocked());
+            cx.counters.retention_disk_blocked.set(blocked.count() as u64);
+            self.space.report(cx, network);
+        }
         self.deadlines.reset(&mut self.space.check_at, next, Timer::Space);
+    }
+
+    /// Handles an event of the channel on which this broker reports its disks.
+    pub(crate) fn on_disks_event(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        broker: BrokerId,
+        event: &PeerEvent,
+    ) {
+        match event {
+            PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Disks(broker), broker),
+            PeerEvent::Ready | PeerEvent::Response(..) => self.space.report(cx, network),
+            PeerEvent::Lost => {}
+        }
     }
 
     /// Updates the health of a disk's logs, and has them release space while there is little.
@@ -146,24 +276,75 @@ impl Replicas {
 
     pub(super) fn on_space_message(&mut self, cx: &mut Context, message: SpaceMessage) {
         match message {
-            SpaceMessage::RequestSurvey(dir) => {
-                let survey = Box::new(self.survey(cx, dir));
-                cx.send(ShardId(0), ReplicaMessage::Space(SpaceMessage::Survey(dir, survey)));
+            SpaceMessage::RequestSurvey { dir, bytes } => {
+                let survey = Box::new(self.survey(cx, dir, bytes));
+                cx.send(ShardId(0), SpaceMessage::Survey(dir, survey));
             }
             SpaceMessage::Survey(dir, survey) => {
                 let rounds = &mut self.space.disks.entry(dir).or_default().rounds;
                 rounds.on_survey(&cx.disk_budgets[dir], *survey);
             }
-            SpaceMessage::Evict(id, end) => {
-                // The replica may have been deleted or closed since the survey.
-                let partition =
-                    self.partitions.touch_id(id).filter(|partition| partition.is_open());
-                let Some(partition) = partition else { return };
-
-                let bytes = partition.log.evict(cx.now, end, &mut cx.ops);
-                cx.counters.retention_disk_deleted_bytes.add(bytes);
-                self.assign_to_tier(cx, id);
+            SpaceMessage::Evict(id, end) => self.evict(cx, id, end),
+            SpaceMessage::Shorten(id, end) => self.shorten(cx, id, end),
+            SpaceMessage::Restore(id) => {
+                let partition = self.touch_open(id);
+                if partition.is_some_and(|partition| {
+                    partition.log.is_shortened() && !partition.is_leading()
+                }) {
+                    self.on_mismatch(cx, id, Mismatch::Shortened);
+                    self.followers.activate(id);
+                }
             }
+            SpaceMessage::Yield { dir, topics } => {
+                self.space.disks.entry(dir).or_default().yielding = topics;
+                self.reports.check_soon(cx, &mut self.deadlines);
+            }
+            SpaceMessage::HasShortened => self.space.active_until = cx.now.mono.plus_ms(LINGER_MS),
+            SpaceMessage::Report(mut report) => {
+                for deletion in std::mem::take(&mut report.deletions) {
+                    let owner = cx.owner_of(PartitionId::new(deletion.topic_id, deletion.index));
+                    cx.send(owner, SpaceMessage::FollowerDeleted(deletion));
+                }
+                if self.space.peers.on_report(cx, *report) {
+                    self.check_space_soon(cx);
+                }
+            }
+            SpaceMessage::FollowerDeleted(deletion) => {
+                let id = PartitionId::new(deletion.topic_id, deletion.index);
+                let epoch = cx.partition_metadata(id).map(|metadata| metadata.leader_epoch);
+                if epoch == Some(deletion.leader_epoch)
+                    && cx.settings.retention_disk_percent.is_some()
+                {
+                    self.evict(cx, id, Offset(deletion.end_offset));
+                }
+            }
+        }
+    }
+
+    /// Returns a replica, unless it has been deleted or closed since the survey.
+    fn touch_open(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        self.partitions.touch_id(id).filter(|partition| partition.is_open())
+    }
+
+    fn evict(&mut self, cx: &mut Context, id: PartitionId, end: Offset) {
+        let Some(partition) = self.touch_open(id) else { return };
+
+        let bytes = partition.log.evict(cx.now, end, &mut cx.ops);
+        cx.counters.retention_disk_deleted_bytes.add(bytes);
+        self.assign_to_tier(cx, id);
+    }
+
+    fn shorten(&mut self, cx: &mut Context, id: PartitionId, end: Offset) {
+        // The replica may have been elected since the decision.
+        let Some(partition) = self.touch_open(id).filter(|partition| !partition.is_leading())
+        else {
+            return;
+        };
+
+        let bytes = partition.log.shorten(cx.now, end, &mut cx.ops);
+        if bytes > 0 {
+            cx.counters.retention_disk_deleted_bytes.add(bytes);
+            partition.log_shortening(bytes);
         }
     }
 
@@ -180,38 +361,12 @@ impl Replicas {
             cx.counters.retention_disk_deleted_records.add(deleted.to.0.abs_diff(deleted.from.0));
         }
 
+        if self.partitions.get(id).is_some_and(|partition| partition.log.is_shortened()) {
+            self.reports.check_soon(cx, &mut self.deadlines);
+        }
         if deleted.from < deleted.to {
             self.events.push_back(ReplicaEvent::Evicted(id, deleted));
         }
-    }
-
-    fn survey(&mut self, cx: &mut Context, dir: usize) -> Survey {
-        let deleted =
-            self.partitions.being_deleted().filter(|partition| partition.is_on_disk_of(cx, dir));
-        let freeing_bytes = deleted.map(|partition| partition.log.size_bytes()).sum();
-        let mut survey =
-            Survey { logs: Vec::new(), freeing_bytes, is_partial: self.has_deferred_logs() };
-
-        for slot in self.slots_on_disk(cx, dir) {
-            let Some(partition) = self.partitions.at_mut(slot) else { continue };
-            if !partition.is_open() {
-                survey.is_partial |= !partition.has_failed();
-                continue;
-            }
-            let Partition { id, log, .. } = partition;
-
-            survey.freeing_bytes += log.freeing_bytes();
-            let segments = log.segment_usage(cx.now);
-            if segments.last().is_some_and(|last| last.written_ms < cx.now.wall.0 - QUIET_MS) {
-                survey.freeing_bytes += log.free_preallocated(&mut cx.ops);
-            }
-            survey.logs.push((*id, segments));
-
-            if log.free_deleted(cx.now, &mut cx.ops) {
-                self.partitions.touch(slot);
-            }
-        }
-        survey
     }
 }
 

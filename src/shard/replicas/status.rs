@@ -51,6 +51,16 @@ impl Replicas {
             }
         }
 
+        if cx.counters.replicas_shortened.get() + cx.counters.replicas_awaiting_room.get() > 0 {
+            for partition in self.partitions.iter() {
+                if partition.log.is_shortened() {
+                    add(Check::ReplicaShortened, partition.id);
+                } else if partition.awaits_room(cx) {
+                    add(Check::MoveAwaitsRoom, partition.id);
+                }
+            }
+        }
+
         if cx.directory_ids.contains(&None) {
             let is_lost = |dir: usize| cx.directory_ids.get(dir) == Some(&None);
             let lost = self.partitions.iter().filter(|partition| is_lost(partition.log_dir));

@@ -737,7 +737,8 @@ fn retention_start(env: &Env, log: &Log, manifest: &Manifest) -> Offset {
     let (_, remote_bytes) = manifest.size();
     let total = remote_bytes + log.backlog(env.now, manifest.end).later_bytes;
     let excess = config.retention_bytes.map_or(0, |limit| total.saturating_sub(limit));
-    manifest.expired_end(env.now.wall, config.retention_ms, excess)
+    let retention_ms = if env.is_expiry_paused { None } else { config.retention_ms };
+    manifest.expired_end(env.now.wall, retention_ms, excess)
 }
 
 /// Returns the age of a timestamp, which is zero if it lies in the future.

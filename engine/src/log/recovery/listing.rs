@@ -70,6 +70,7 @@ impl Recovery {
         log.find_discarded(now, &entries, ops);
         let contents = self.read_listing(log, &entries);
         self.apply_start_marker(log, &entries, ops);
+        log.deletions.shortening.on_listed(&entries);
         self.drop_below_log_start(log, &contents, ops);
         self.drop_empty_segments(log, ops);
         self.drop_orphan_indexes(log, &entries, ops);

@@ -18,6 +18,8 @@ use crate::{BatchHeader, Offset};
 const ROLL_CHECK_BYTES: u64 = 256 << 10;
 /// After this many milliseconds, a segment is no longer expected to be committed or uploaded soon.
 const STUCK_MS: u64 = 15_000;
+/// A sample describes the segments that will not be freed in at most this many groups.
+const SAMPLE_GROUPS: usize = 32;
 
 /// How retention by disk may free a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +83,7 @@ impl Log {
     pub(in crate::log) fn must_roll_for_disk(&self, batch_bytes: u64) -> bool {
         let bytes = self.tip.bytes();
         bytes % ROLL_CHECK_BYTES + batch_bytes >= ROLL_CHECK_BYTES
-            && self.disk.usage().limits_segment(bytes, || self.size_bytes())
+            && self.disk.limits_segment(bytes, || self.size_bytes())
     }
 
     /// Frees the files of deleted records without waiting for `file.delete.delay.ms`. Returns
@@ -143,13 +145,55 @@ impl Log {
 
     /// Returns the size of the deleted segments that may still occupy the disk.
     pub fn freeing_bytes(&self) -> u64 {
-        let obsolete = self.segments.iter().take(self.obsolete_count());
-        obsolete.map(|segment| segment.bytes).sum::<u64>()
-            + self.deletions.freeing_bytes(&self.in_flight_ops)
+        self.obsolete_bytes() + self.deletions.freeing_bytes(&self.in_flight_ops)
+    }
+
+    /// Returns the size of the local segments that have readable records.
+    pub fn retained_bytes(&self) -> u64 {
+        self.size_bytes() - self.obsolete_bytes()
+    }
+
+    fn obsolete_bytes(&self) -> u64 {
+        self.segments.iter().take(self.obsolete_count()).map(|segment| segment.bytes).sum()
     }
 
     /// Lists the local segments that have readable records, oldest first.
     pub fn segment_usage(&self, now: Now) -> Vec<SegmentUsage> {
+        self.usages(now).collect()
+    }
+
+    /// Like [`Self::segment_usage`], but exact only for the oldest segments that can free `bytes`.
+    /// The others are combined into a few groups of equal size, which must stay.
+    pub fn sample_segment_usage(&self, now: Now, bytes: u64) -> Vec<SegmentUsage> {
+        let mut sample = Vec::new();
+        let mut listed_bytes = 0;
+        for usage in self.usages(now) {
+            let is_needed = usage.eviction.is_some() && listed_bytes < bytes;
+            if !is_needed && self.segments.len() > sample.len() + SAMPLE_GROUPS {
+                break;
+            }
+            listed_bytes += usage.bytes;
+            sample.push(usage);
+        }
+
+        let unlisted_bytes = self.retained_bytes() - listed_bytes;
+        if unlisted_bytes > 0 {
+            let first = sample.len();
+            let count = self.segments.len() - first;
+            sample.extend((1..=SAMPLE_GROUPS).map(|group| {
+                let last = first + count * group / SAMPLE_GROUPS - 1;
+                SegmentUsage {
+                    end: self.segment_end(last),
+                    bytes: unlisted_bytes / SAMPLE_GROUPS as u64,
+                    written_ms: self.segments[last].touched_ms,
+                    eviction: None,
+                }
+            }));
+        }
+        sample
+    }
+
+    fn usages(&self, now: Now) -> impl Iterator<Item = SegmentUsage> {
         let config = &self.spec.config;
         let mut eviction = if config.tier.is_some() {
             let is_stuck = self
@@ -160,32 +204,50 @@ impl Log {
             (config.cleanup_delete && !config.cleanup_compact).then_some(Eviction::Delete)
         };
 
-        let mut usage = Vec::new();
-        for (index, segment) in self.segments.iter().enumerate().skip(self.obsolete_count()) {
+        let segments = self.segments.iter().enumerate().skip(self.obsolete_count());
+        segments.filter_map(move |(index, segment)| {
             // The age counts from the write, so that old timestamps do not void the guarantee.
             let written_ms = segment.touched_ms;
             let age_ms = u64::try_from(now.wall.0.saturating_sub(written_ms)).unwrap_or(0);
-            let is_guaranteed = config.retention_min_ms.is_none_or(|min_ms| age_ms < min_ms);
+            let known_age_ms = if self.deletions.is_expiry_paused { 0 } else { age_ms };
+            let is_guaranteed = config.retention_min_ms.is_none_or(|min_ms| known_age_ms < min_ms);
             let end = self.segment_end(index);
             let is_stuck = end > self.offsets.high_watermark() && age_ms > STUCK_MS;
             if is_stuck || is_guaranteed && eviction == Some(Eviction::Delete) {
                 eviction = None;
             }
 
-            if segment.bytes > 0 {
-                usage.push(SegmentUsage { end, bytes: segment.bytes, written_ms, eviction });
-            }
-        }
-        usage
+            (segment.bytes > 0).then_some(SegmentUsage {
+                end,
+                bytes: segment.bytes,
+                written_ms,
+                eviction,
+            })
+        })
+    }
+
+    /// Combines the committed segments up to `end` that the configuration allows to be freed.
+    fn evictable(&self, now: Now, end: Offset) -> Option<SegmentUsage> {
+        let end = end.min(self.offsets.high_watermark());
+        self.usages(now)
+            .take_while(|segment| segment.end <= end && segment.eviction.is_some())
+            .reduce(|sum, segment| SegmentUsage { bytes: sum.bytes + segment.bytes, ..segment })
+    }
+
+    /// Like [`Self::evict`], but the partition's start stays, because other replicas keep the records.
+    pub fn shorten<M>(&mut self, now: Now, end: Offset, ops: &mut Vec<Op<M>>) -> u64 {
+        let Some(SegmentUsage { end, bytes, eviction, .. }) = self.evictable(now, end) else {
+            return 0;
+        };
+        if eviction == Some(Eviction::Delete) && self.shorten_to(end, ops) { bytes } else { 0 }
     }
 
     /// Frees the committed segments up to `end`, as far as the configuration still allows. Returns
     /// the bytes whose records it has deleted. A tiered log instead extends its local retention.
     pub fn evict<M>(&mut self, now: Now, end: Offset, ops: &mut Vec<Op<M>>) -> u64 {
-        let end = end.min(self.offsets.high_watermark());
-        let mut segments = self.segment_usage(now);
-        segments.retain(|segment| segment.end <= end && segment.eviction.is_some());
-        let Some(&SegmentUsage { end, eviction, .. }) = segments.last() else { return 0 };
+        let Some(SegmentUsage { end, bytes, eviction, .. }) = self.evictable(now, end) else {
+            return 0;
+        };
 
         if eviction == Some(Eviction::Offload) {
             let pending = self.pending_offload();
@@ -199,7 +261,7 @@ impl Log {
             return 0;
         }
         self.delete_obsolete_segments(now, ops);
-        segments.iter().map(|segment| segment.bytes).sum()
+        bytes
     }
 
     /// Returns whether [`Self::evict`] has chosen local copies that the tier has yet to drop.

@@ -18,6 +18,7 @@ use crate::shard::api::Handler;
 use crate::shard::api::table::{self, HANDLED, Handled};
 use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
+use crate::shard::replicas::SpaceMessage;
 
 /// The first version that has the name and the version of the client's software.
 const SOFTWARE_FROM: i16 = 3;
@@ -80,8 +81,12 @@ impl Handler<'_> {
 
         self.network.record_greeting(request.to.client, name, software_version);
         self.network.recognize_greeting(self.cx, request.to.client);
+        let is_node = self.network.is_node(request.to.client);
+        if is_node && body.disk_report.broker_id != ANY_NODE {
+            self.cx.send(ShardId(0), SpaceMessage::Report(Box::new(body.disk_report)));
+        }
         // Padding marks the check of a witness: another broker that tests if this one is reachable.
-        if !body.padding.is_empty() && self.network.is_node(request.to.client) {
+        if !body.padding.is_empty() && is_node {
             self.cx.send(ShardId(0), MetadataMessage::Witnessed);
         }
 
@@ -102,6 +107,7 @@ impl Handler<'_> {
             finalized_features_epoch: self.cx.image.offset(),
             finalized_features: self.finalized_features(),
             responder,
+            clock_ms: if is_node { self.cx.system_now().wall.0 } else { 0 },
             padding: body.padding,
             ..Default::default()
         };

@@ -61,7 +61,9 @@ impl fmt::Display for Cause {
                 write!(f, "auto.leader.rebalance.enable prefers the first replica")
             }
             Self::Leaderless => write!(f, "the partition had no leader"),
-            Self::ReplicaReport => write!(f, "the new leader has the most complete log"),
+            Self::ReplicaReport => {
+                write!(f, "the new leader has the most complete log or more disk space")
+            }
             Self::InternalTopic => write!(f, "an internal topic needs more replicas"),
             Self::Balancer => write!(f, "the balancer decided so"),
             Self::Unknown => write!(f, "the active controller decided so"),

@@ -84,13 +84,15 @@ impl Stage {
     }
 }
 
-/// How an undamaged follower of a compacted log differs from its leader.
+/// How an undamaged follower differs from its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard::replicas) enum Mismatch {
     /// It may have missed tombstones or transaction markers.
     BehindCompaction,
     /// It starts later, although no retention applies.
     MissingStart,
+    /// It has deleted its oldest records for lack of room.
+    Shortened,
 }
 
 /// The previous directory of a replica that is being copied again.
@@ -145,6 +147,11 @@ impl Rebuilds {
             Some(stage) => self.stages.insert(id, stage),
             None => self.stages.remove(&id),
         };
+    }
+
+    /// Whether a replica is being copied again, or has left its ISR for that.
+    pub(in crate::shard::replicas) fn is_copying_any(&self) -> bool {
+        !self.permits.is_empty() || self.stages.keys().any(|id| self.is_withdrawn(*id))
     }
 
     /// Whether a follower must not fetch.
@@ -229,6 +236,11 @@ impl Rebuilds {
             Ok(permit) => (permit, Disposal::Keep),
             Err(RebuildRefusal::Busy) => {
                 self.without_space.remove(&id);
+                return None;
+            }
+            // A shortened replica is more useful in the ISR than waiting for space.
+            Err(RebuildRefusal::NoSpace) if mismatch == Some(Mismatch::Shortened) => {
+                self.set_stage(id, None);
                 return None;
             }
             Err(RebuildRefusal::NoSpace) => {
@@ -346,7 +358,8 @@ impl Replicas {
             self.reports.check_soon(cx, &mut self.deadlines);
         }
         if let Some(Stage::Outside {
-            mismatch: mismatch @ Some(Mismatch::BehindCompaction), ..
+            mismatch: mismatch @ Some(Mismatch::BehindCompaction | Mismatch::Shortened),
+            ..
         }) = self.rebuilds.stages.get_mut(&id)
             && let Some(partition) = self.partitions.get(id)
             && cx.partition_metadata(id).is_some_and(|metadata| {
@@ -424,6 +437,7 @@ impl Replicas {
         let reason = match mismatch {
             Some(Mismatch::BehindCompaction) => "was behind for longer than delete.retention.ms",
             Some(Mismatch::MissingStart) => "lacks the first offsets of a compacted log",
+            Some(Mismatch::Shortened) => "has room again for the records that it had deleted",
             None => "cannot be repaired in place",
         };
         let fate = match &old {

@@ -19,6 +19,7 @@ use super::{Future, TOKEN};
 use crate::shard::context::move_id::{DELETE, suffixed_name};
 use crate::shard::context::{Context, MessageBatch, PartitionId};
 use crate::shard::replicas::Partition;
+use crate::shard::replicas::space::room_for_moves;
 
 /// The size of one read and write.
 const PIECE_BYTES: u32 = 1 << 20;
@@ -237,7 +238,7 @@ impl Active {
             return Progress::Continue;
         }
         let bytes_max = self.granted.take().unwrap_or(PIECE_BYTES);
-        if self.copy.advance(log, cx.now, bytes_max, &mut cx.ops) {
+        if self.copy.advance(log, cx.system_now(), bytes_max, &mut cx.ops) {
             return Progress::Submitted;
         }
 
@@ -378,7 +379,7 @@ pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), NoS
     let free =
         cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |space| space.bytes_usable);
     let headroom = cx.disk_budgets.get(dir).map_or(0, |budget| budget.usage().headroom_bytes());
-    let free = free.saturating_sub(headroom);
+    let free = free.saturating_sub(headroom).min(room_for_moves(cx, dir));
     let needed = log.size_bytes();
     if needed > free { Err(NoSpace { needed, free }) } else { Ok(()) }
 }

@@ -157,7 +157,7 @@ impl Replicas {
         Some(WaiterRef { shard: cx.id, key })
     }
 
-    /// Handles an offset that the local log lacks. The tier may have it.
+    /// Handles an offset that the local log lacks. The tier or another replica may have it.
     #[cold]
     fn read_outside_log(
         &mut self,
@@ -169,6 +169,15 @@ impl Replicas {
         let partition = self.partitions.slab.at(slot)?;
         let log = &partition.log;
         let request = partition.read_request(read, ticket);
+        if (log.partition_start_offset()..log.log_start_offset()).contains(&request.offset) {
+            // A follower's offsets show whether any replica still has these records.
+            if let Some(fetched) = read.follower {
+                self.record_follower_fetch(cx, partition.id, fetched);
+            }
+            // The reader retries until a complete replica leads, instead of skipping them.
+            return Some(Err(ErrorCode::KafkaStorageError));
+        }
+
         let remote = log.log_start_offset()..log.local_start_offset();
         if log.spec().config.tier.is_none() || !remote.contains(&request.offset) {
             return Some(Err(ErrorCode::OffsetOutOfRange));
@@ -264,7 +273,7 @@ impl Partition {
         ReadDone {
             high_watermark: self.log.high_watermark().0,
             last_stable_offset: self.log.last_stable_offset().0,
-            log_start_offset: self.log.log_start_offset().0,
+            log_start_offset: self.log.partition_start_offset().0,
             ..ReadDone::default()
         }
     }

@@ -180,6 +180,10 @@ impl Partition {
             .epoch_end(LeaderEpoch(request.last_fetched_epoch))
             .ok_or(ErrorCode::OffsetOutOfRange)?;
         let has_diverged = epoch < request.last_fetched_epoch || end < request.offset;
+        // A shortened log cannot tell how far before its start the other one diverges.
+        if has_diverged && self.log.is_shortened() && end <= self.log.log_start_offset().0 {
+            return Err(ErrorCode::KafkaStorageError);
+        }
         Ok(has_diverged.then_some(ReadRedirect::Diverging(epoch, end)))
     }
 
@@ -247,7 +251,7 @@ impl Partition {
         match spec {
             OffsetSpec::Latest => Some(response_with(self.limit(read_committed), epoch)),
             OffsetSpec::LogEnd => Some(response_with(self.log.log_end_offset(), epoch)),
-            OffsetSpec::Earliest => Some(start_at(self.log.log_start_offset())),
+            OffsetSpec::Earliest => Some(start_at(self.log.partition_start_offset())),
             OffsetSpec::EarliestLocal => Some(start_at(self.log.local_start_offset())),
             OffsetSpec::LastTiered | OffsetSpec::PendingUpload => {
                 Some(OwnerResponse::Offset(Ok(NOTHING_FOUND)))
@@ -288,6 +292,12 @@ impl Partition {
         read_committed: bool,
     ) -> Result<ListedOffset, ErrorCode> {
         match outcome {
+            // An earlier match may be among the records that only other replicas have.
+            TimestampOutcome::Found(record)
+                if self.log.is_shortened() && record.offset <= self.log.log_start_offset() =>
+            {
+                Err(ErrorCode::KafkaStorageError)
+            }
             TimestampOutcome::Found(record) if record.offset < self.limit(read_committed) => {
                 Ok(ListedOffset {
                     offset: record.offset.0,

@@ -147,7 +147,8 @@ impl Partition {
                 || Losses::of(&cx.image, &self.topic, self.id.index).is_suspected());
         // A leader's role says whether its log may lack records of the store. `origin` is set until
         // the log has been checked against the store.
-        let role = if metadata.leader != BrokerId(cx.setup.node_id) {
+        // A shortened leader would trim the tier to its own start.
+        let role = if metadata.leader != BrokerId(cx.setup.node_id) || self.log.is_shortened() {
             Role::Follower
         } else if store_id(&cx.image).is_none() {
             Role::Leader
@@ -346,6 +347,7 @@ impl Replicas {
             is_secret,
         };
 
+        tiering.tier.pause_expiry(!cx.may_expire());
         if tiering.check_at <= Some(cx.now.mono) {
             tiering.check_at = Some(cx.now.mono.plus_ms(settings.check_interval_ms()));
             let has_full_disk = self.partitions.full > 0;

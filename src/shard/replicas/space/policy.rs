@@ -3,6 +3,12 @@
 //! Local copies of tiered data go first. Within each kind, the heaviest topic gives up its oldest
 //! segment until enough is free. A topic's weight is its size on the disk, multiplied by up to
 //! [`FLOOD_FACTOR`] for its share of the latest writes.
+//!
+//! Some records stay whatever the disk lacks:
+//!
+//! - The newest segment of each log, and a small share of the disk for each topic.
+//! - While topics that can free nothing do most of the writing, all topics that are smaller than
+//!   those together. Their records would only postpone a full disk.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -14,40 +20,86 @@ use millrace_wire::{PartitionId, Uuid};
 const FLOOD_FACTOR: u128 = 4;
 /// The latest writes are one of this many parts of the stored bytes.
 const RECENT_PARTS: u64 = 8;
+/// The topics' guaranteed shares add up to at most one of this many parts of the capacity.
+const GUARANTEED_PARTS: u64 = 16;
+/// One topic's guaranteed share is at most one of this many parts.
+const TOPIC_GUARANTEED_PARTS: u64 = 100;
 
 /// The segments of each log on a disk, oldest first.
 pub(super) type Logs = Vec<(PartitionId, Vec<SegmentUsage>)>;
 
-/// Returns the offsets up to which logs must be evicted to free `bytes`, or as much as is allowed.
-pub(super) fn plan(logs: &Logs, mut bytes: u64) -> BTreeMap<PartitionId, Offset> {
-    let factors = flood_factors(logs);
-    let mut ends = BTreeMap::new();
+/// A segment that should be freed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Choice {
+    pub(super) partition: PartitionId,
+    pub(super) end: Offset,
+    pub(super) bytes: u64,
+    pub(super) eviction: Eviction,
+}
+
+/// Returns the segments that free `bytes`, or as much as is allowed, in the order of preference.
+pub(super) fn plan(logs: &Logs, mut bytes: u64, capacity: u64) -> Vec<Choice> {
+    let mut topics = topics(logs);
+    let guaranteed_bytes =
+        capacity / (GUARANTEED_PARTS * topics.len() as u64).max(TOPIC_GUARANTEED_PARTS);
+    let mut choices = Vec::new();
 
     for eviction in [Eviction::Offload, Eviction::Delete] {
-        let mut topics = candidates(logs, eviction);
-        let weigh = |id: Uuid, topic: &Topic| (u128::from(topic.bytes) * factors[&id], id);
-        let mut heaviest: BinaryHeap<_> =
-            topics.iter().map(|(id, topic)| weigh(*id, topic)).collect();
+        add_candidates(&mut topics, logs, eviction);
+        // This sums up the topics that can free nothing more.
+        let mut stuck = Topic::default();
+        let mut heaviest = BinaryHeap::new();
+        for (id, topic) in &topics {
+            if topic.candidates.is_empty() {
+                stuck.add(topic);
+            } else {
+                heaviest.push((topic.weight(), *id));
+            }
+        }
 
         while bytes > 0
             && let Some((_, id)) = heaviest.pop()
         {
             let topic = topics.get_mut(&id).expect("the heap is built from the topics");
-            let Some(Reverse(oldest)) = topic.candidates.pop() else { continue };
+            let Some(Reverse(oldest)) = topic.candidates.pop() else {
+                stuck.add(topic);
+                continue;
+            };
+            let is_spared = topic.bytes - oldest.bytes < guaranteed_bytes
+                || stuck.recent_ppm > MILLION / 2 && topic.bytes < stuck.bytes;
+            if eviction == Eviction::Delete && is_spared {
+                continue;
+            }
 
-            ends.insert(oldest.partition, oldest.end);
+            let Candidate { partition, end, .. } = oldest;
+            choices.push(Choice { partition, end, bytes: oldest.bytes, eviction });
             bytes = bytes.saturating_sub(oldest.bytes);
             topic.bytes -= oldest.bytes;
-            heaviest.push(weigh(id, topic));
+            heaviest.push((topic.weight(), id));
         }
     }
-    ends
+    choices
 }
+
+const MILLION: u128 = 1_000_000;
 
 #[derive(Default)]
 struct Topic {
     bytes: u64,
+    /// The topic's share of the latest writes, in parts per million.
+    recent_ppm: u128,
     candidates: BinaryHeap<Reverse<Candidate>>,
+}
+
+impl Topic {
+    fn weight(&self) -> u128 {
+        u128::from(self.bytes) * (MILLION + (FLOOD_FACTOR - 1) * self.recent_ppm)
+    }
+
+    const fn add(&mut self, other: &Self) {
+        self.bytes += other.bytes;
+        self.recent_ppm += other.recent_ppm;
+    }
 }
 
 /// A segment that may be freed. The fields are in the order of comparison.
@@ -59,11 +111,11 @@ struct Candidate {
     bytes: u64,
 }
 
-fn candidates(logs: &Logs, eviction: Eviction) -> BTreeMap<Uuid, Topic> {
-    let mut topics: BTreeMap<Uuid, Topic> = BTreeMap::new();
+fn add_candidates(topics: &mut BTreeMap<Uuid, Topic>, logs: &Logs, eviction: Eviction) {
     for (partition, segments) in logs {
         let topic = topics.entry(partition.topic).or_default();
-        topic.bytes += segments.iter().map(|segment| segment.bytes).sum::<u64>();
+        let kept = usize::from(eviction == Eviction::Delete);
+        let segments = &segments[..segments.len().saturating_sub(kept)];
 
         let mut written_ms = i64::MIN;
         for segment in segments.iter().take_while(|segment| segment.eviction == Some(eviction)) {
@@ -78,11 +130,16 @@ fn candidates(logs: &Logs, eviction: Eviction) -> BTreeMap<Uuid, Topic> {
             }));
         }
     }
-    topics
 }
 
-/// Returns the factor of each topic's weight, in percent.
-fn flood_factors(logs: &Logs) -> BTreeMap<Uuid, u128> {
+/// Returns each topic's size and share of the latest writes.
+fn topics(logs: &Logs) -> BTreeMap<Uuid, Topic> {
+    let mut topics: BTreeMap<Uuid, Topic> = BTreeMap::new();
+    for (id, segments) in logs {
+        topics.entry(id.topic).or_default().bytes +=
+            segments.iter().map(|segment| segment.bytes).sum::<u64>();
+    }
+
     // A single record would make all of a log's last segment look recent, so that one is omitted.
     let mut sealed: Vec<_> = logs
         .iter()
@@ -91,16 +148,14 @@ fn flood_factors(logs: &Logs) -> BTreeMap<Uuid, u128> {
     sealed.sort_by_key(|(_, segment)| Reverse(segment.written_ms));
     let recent_bytes = sealed.iter().map(|(_, segment)| segment.bytes).sum::<u64>() / RECENT_PARTS;
 
-    let mut shares: BTreeMap<Uuid, u64> = logs.iter().map(|(id, _)| (id.topic, 0)).collect();
     let mut remaining = recent_bytes;
     for (topic, segment) in sealed {
         let bytes = segment.bytes.min(remaining);
-        *shares.entry(topic).or_default() += bytes;
+        topics.entry(topic).or_default().recent_ppm +=
+            u128::from(bytes) * MILLION / u128::from(recent_bytes.max(1));
         remaining -= bytes;
     }
-
-    let percent = |bytes: u64| u128::from(bytes) * 100 / u128::from(recent_bytes.max(1));
-    shares.into_iter().map(|(id, bytes)| (id, 100 + (FLOOD_FACTOR - 1) * percent(bytes))).collect()
+    topics
 }
 
 #[cfg(test)]
@@ -126,7 +181,9 @@ mod tests {
 
     /// Returns how many segments each log loses.
     fn losses(logs: &Logs, bytes: u64) -> Vec<i64> {
-        let ends = plan(logs, bytes);
+        let choices = plan(logs, bytes, 10_000);
+        let ends: BTreeMap<_, _> =
+            choices.iter().map(|choice| (choice.partition, choice.end)).collect();
         logs.iter().map(|(id, _)| ends.get(id).map_or(0, |end| end.0)).collect()
     }
 
@@ -147,13 +204,27 @@ mod tests {
 
     #[test]
     fn a_topic_loses_its_oldest_segments_across_partitions() {
-        let logs = vec![log(1, 0, [1, 2, 8], DELETE), log(1, 1, [3, 9, 0], DELETE)];
+        let logs = vec![log(1, 0, [1, 2, 8, 10], DELETE), log(1, 1, [3, 9, 0, 10], DELETE)];
         assert_eq!(losses(&logs, 400), [3, 1]);
     }
 
     #[test]
+    fn the_newest_segment_and_a_share_of_the_disk_stay() {
+        let logs = vec![log(1, 0, 0..9, DELETE), log(1, 1, [0], DELETE)];
+        assert_eq!(losses(&logs, u64::MAX), [8, 0]);
+        assert_eq!(plan(&logs, u64::MAX, 70_000).len(), 3);
+    }
+
+    #[test]
+    fn a_small_topic_pays_for_its_own_flood_but_not_for_a_store_outage() {
+        let with_times = |times| vec![log(1, 0, 100..160, None), log(2, 0, times, DELETE)];
+        assert_eq!(losses(&with_times(0..10), 300), [0, 0]);
+        assert_eq!(losses(&with_times(200..210), 300), [0, 3]);
+    }
+
+    #[test]
     fn a_protected_segment_keeps_the_rest_of_its_log() {
-        let mut logs = vec![log(1, 0, 0..9, None), log(2, 0, 0..5, DELETE)];
+        let mut logs = vec![log(1, 0, 0..9, None), log(2, 0, 10..15, DELETE)];
         logs[1].1[2].eviction = None;
         assert_eq!(losses(&logs, u64::MAX), [0, 2]);
     }

@@ -1,33 +1,40 @@
 //! The rounds of retention by disk, which shard 0 runs for each disk.
 //!
 //! ```text
-//! the disk is over its limit ─▶ all shards list their segments ─▶ measure again ─▶ plan ─▶ evict
+//! all shards survey their logs ─▶ measure again ─▶ how much? ─▶ which segments? ─▶ on which replicas?
+//!          survey.rs                                room.rs        policy.rs          decision.rs
 //! ```
 
-use millrace_engine::{DiskBudget, DiskUsage, SpaceLevel};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use millrace_engine::{DiskBudget, DiskUsage, Eviction, SpaceLevel};
 use millrace_io::Mono;
+use millrace_replication::BrokerId;
+use millrace_wire::Uuid;
 use tracing::{info, warn};
 
-use super::{SpaceMessage, policy};
+use super::SpaceMessage;
+use super::decision::{Evidence, Remedy, Role, decide};
+use super::peers::{Peers, REPORT_MS};
+use super::policy::{self, Choice};
+use super::room::{Limiter, Room};
+use super::shortened::{ShortenedLog, restorable};
+use super::survey::Survey;
 use crate::logging::target;
-use crate::shard::context::Context;
-use crate::shard::replicas::ReplicaMessage;
+use crate::shard::context::{Context, PartitionId};
 
 /// The pause between two rounds, in milliseconds. It grows with the segments that a round lists.
 const PAUSE_MS: u64 = 20;
 const SEGMENTS_PER_PAUSE_MS: u64 = 20;
-/// How long a file system may take to report the space of a removed file, in milliseconds.
-const FREEING_MS: u64 = 10_000;
-
-/// What the logs of one or more shards occupy on a disk.
-#[derive(Debug, Default)]
-pub(crate) struct Survey {
-    pub(super) logs: policy::Logs,
-    /// The bytes that are already being deleted.
-    pub(super) freeing_bytes: u64,
-    /// Whether some logs are missing, because they are being opened or truncated.
-    pub(super) is_partial: bool,
-}
+/// The pause on a disk with room, in milliseconds.
+const IDLE_MS: u64 = 5_000;
+/// How long a disk beyond its tolerance waits for the others, in milliseconds.
+const ALONE_MS: u64 = 5_000;
+/// The same wait once half of the reserve is used.
+const URGENT_ALONE_MS: u64 = 250;
+/// How long the other brokers' reports may take to reflect a deletion, in milliseconds.
+const FEEDBACK_MS: u64 = 3 * REPORT_MS;
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Stage {
@@ -40,38 +47,107 @@ enum Stage {
     Measuring(u64),
 }
 
+/// Why a disk stays above its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum Obstacle {
+    #[error(
+        "no topic on it allows a deletion that would help; check millrace.retention.min.ms, \
+         compacted topics and the object store"
+    )]
+    Protected,
+    #[error("deleting records does not free enough space; check for snapshots and other files")]
+    Futile,
+    #[error("most replicas have room or are down, and no complete one can take over from this one")]
+    Replicas,
+}
+
+/// The bytes of the chosen segments, by their fate.
+#[derive(Clone, Copy, Debug, Default)]
+struct Outcome {
+    offloaded: u64,
+    deleted: u64,
+    /// The other replicas have room for these.
+    disputed: u64,
+    has_shortened: bool,
+}
+
 /// The state of retention on one disk.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     stage: Stage,
     survey: Survey,
+    /// The most bytes that the survey suffices to free.
+    surveyed_bytes: u64,
+    /// The earliest and the latest start of the next round.
     next_at: Mono,
-    /// The size to which the logs were last reduced, and until when no round goes below it.
-    floor: Option<(u64, Mono)>,
-    /// Whether the last round found nothing that it may delete.
-    is_blocked: bool,
+    due_at: Mono,
+    percent: Option<u64>,
+    limiter: Limiter,
+    room: Room,
+    shortened: BTreeMap<PartitionId, ShortenedLog>,
+    /// The shortage that the other brokers are sent, and until when a smaller one does not replace it.
+    lacking: (u64, Mono),
+    /// The size of the logs before recent deletions, and until when reports may not reflect those.
+    before_deletions: Option<(u64, Mono)>,
+    /// Since when the disk has lacked more than its tolerance although other replicas have room.
+    alone_since: Option<Mono>,
+    /// Since when the disk has had room for complete replicas.
+    room_since: Option<Mono>,
+    /// The topics whose replicas on this disk should not lead.
+    yielding: BTreeSet<Uuid>,
+    obstacle: Option<Obstacle>,
 }
 
 impl Rounds {
+    /// Returns the disk's capacity, and the bytes that it lacks for complete replicas.
+    pub(super) const fn shortage(&self) -> (u64, u64) {
+        (self.room.capacity, self.lacking.0)
+    }
+
+    pub(super) fn shortened(&self) -> impl Iterator<Item = PartitionId> + Clone {
+        self.shortened.keys().copied()
+    }
+
+    pub(super) const fn is_blocked(&self) -> bool {
+        self.obstacle.is_some()
+    }
+
     /// Takes the next step after a measurement. Returns when to call it again without one.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context,
+        peers: &mut Peers,
         dir: usize,
         usage: DiskUsage,
     ) -> Option<Mono> {
         match self.stage {
-            Stage::Idle if usage.excess_bytes() == 0 => self.set_blocked(cx, dir, false),
-            Stage::Idle if cx.now.mono < self.next_at => return Some(self.next_at),
-            Stage::Idle => {
-                self.stage = Stage::Surveying(cx.setup.shards);
-                cx.send_all(|| ReplicaMessage::Space(SpaceMessage::RequestSurvey(dir)));
-            }
+            Stage::Idle => return self.maybe_begin(cx, dir, usage),
             Stage::Measuring(earlier) if usage.measurements > earlier => {
-                self.finish(cx, dir, usage);
+                self.finish(cx, peers, dir, usage);
             }
             Stage::Surveying(_) | Stage::Measuring(_) => {}
         }
+        None
+    }
+
+    fn maybe_begin(&mut self, cx: &mut Context, dir: usize, usage: DiskUsage) -> Option<Mono> {
+        if std::mem::replace(&mut self.percent, usage.percent_max) != usage.percent_max {
+            self.limiter = Limiter::default();
+            self.due_at = cx.now.mono;
+        }
+
+        let estimate = Room::new(usage, cx.disk_budgets[dir].logs().bytes);
+        let begins_at = if estimate.excess() > 0 { self.next_at } else { self.due_at };
+        if cx.now.mono < begins_at {
+            return Some(begins_at);
+        }
+
+        // The logs keep growing during the round.
+        let bytes =
+            if estimate.excess() > 0 { estimate.excess() + estimate.tolerance() } else { 0 };
+        self.surveyed_bytes = bytes;
+        self.stage = Stage::Surveying(cx.setup.shards);
+        cx.send_all(|| SpaceMessage::RequestSurvey { dir, bytes });
         None
     }
 
@@ -80,94 +156,234 @@ impl Rounds {
             debug_assert!(false, "no survey was requested");
             return;
         };
-        self.survey.logs.extend(survey.logs);
-        self.survey.freeing_bytes += survey.freeing_bytes;
-        self.survey.is_partial |= survey.is_partial;
+        self.survey.add(survey);
 
         if pending > 1 {
             self.stage = Stage::Surveying(pending - 1);
         } else {
             self.stage = Stage::Measuring(budget.usage().measurements);
+            budget.set_logs(self.survey.totals);
             budget.request_measurement();
         }
     }
 
-    fn finish(&mut self, cx: &mut Context, dir: usize, usage: DiskUsage) {
-        let Survey { logs, freeing_bytes, is_partial } = std::mem::take(&mut self.survey);
-        let segments = || logs.iter().flat_map(|(_, segments)| segments);
+    fn finish(&mut self, cx: &mut Context, peers: &mut Peers, dir: usize, usage: DiskUsage) {
+        let survey = std::mem::take(&mut self.survey);
+        let segments: usize = survey.logs.iter().map(|(_, segments)| segments.len()).sum();
         let now = cx.now.mono;
         self.stage = Stage::Idle;
-        self.next_at = now.plus_ms(PAUSE_MS + segments().count() as u64 / SEGMENTS_PER_PAUSE_MS);
+        self.next_at = now.plus_ms(PAUSE_MS + segments as u64 / SEGMENTS_PER_PAUSE_MS);
+        self.due_at = now.plus_ms(REPORT_MS);
+        if self.lacking.1 <= now {
+            self.lacking.0 = 0;
+        }
 
         // Other topics would pay for a flooding one that is not open yet. On a full disk, it
         // may need space to open.
-        if is_partial && usage.level != SpaceLevel::Full {
+        if survey.is_partial && usage.level != SpaceLevel::Full {
             return;
         }
 
-        let stored = segments().map(|segment| segment.bytes).sum();
-        let excess = usage.excess_bytes().saturating_sub(freeing_bytes);
-        let bytes = self.limit_deletion(now, stored, excess, usage.level);
-        let ends = policy::plan(&logs, bytes);
-        if bytes > 0 {
-            self.set_blocked(cx, dir, ends.is_empty());
-        }
+        let budget = Arc::clone(&cx.disk_budgets[dir]);
+        let free_bytes = usage.free_bytes.saturating_add(survey.freeing_bytes);
+        self.room = Room::new(DiskUsage { free_bytes, ..usage }, budget.logs().bytes);
+        self.shortened = survey.shortened;
 
-        for (id, end) in ends {
-            cx.send(cx.owner_of(id), ReplicaMessage::Space(SpaceMessage::Evict(id, end)));
+        let wanted = self.limiter.limit(now, self.room, budget.written_bytes(), usage.level);
+        let bytes = wanted.min(self.surveyed_bytes);
+        let choices = policy::plan(&survey.logs, bytes, self.room.capacity);
+        let yielding_before = self.yielding.len();
+        let outcome = self.free(cx, peers, &choices);
+
+        self.update_shortage(now, wanted, outcome);
+        if self.yielding.len() != yielding_before {
+            self.announce_yielding(cx, dir, yielding_before);
+        }
+        let is_protected = bytes > 0 && choices.is_empty();
+        self.set_obstacle(cx, dir, self.find_obstacle(now, is_protected, outcome));
+
+        if !survey.is_rebuilding {
+            self.maybe_restore(cx, peers);
+        }
+        if self.lacking.0 == 0 && self.room.excess() == 0 && self.shortened.is_empty() {
+            self.due_at = now.plus_ms(IDLE_MS);
         }
     }
 
-    /// Returns how much of the `excess` to free now. A file system may report freed space late, and
-    /// each round would then delete for the same excess again. For a while after a deletion, only
-    /// the growth of the logs is therefore deleted.
-    fn limit_deletion(&mut self, now: Mono, stored: u64, excess: u64, level: SpaceLevel) -> u64 {
-        // The wait is halved when producers are about to be refused.
-        let early_ms = if level == SpaceLevel::Ample { 0 } else { FREEING_MS / 2 };
-        if let Some((floor, until)) = self.floor
-            && now.plus_ms(early_ms) < until
-        {
-            return excess.min(stored.saturating_sub(floor));
+    /// Frees the chosen segments as far as the other replicas allow. Those that must stay are not
+    /// replaced by others, so that no topic pays for having fewer replicas.
+    fn free(&mut self, cx: &mut Context, peers: &mut Peers, choices: &[Choice]) -> Outcome {
+        let now = cx.now.mono;
+        self.before_deletions.take_if(|(_, until)| *until <= now);
+        let unreported =
+            self.before_deletions.map_or(0, |(stored, _)| stored.saturating_sub(self.room.stored));
+
+        let mut outcome = Outcome::default();
+        let mut evictions = BTreeMap::new();
+        let mut shortenings = BTreeMap::new();
+        for &Choice { partition: id, end, bytes, eviction } in choices {
+            // The topic may have been deleted since the survey.
+            let Some(metadata) = cx.partition_metadata(id) else { continue };
+            if eviction == Eviction::Offload {
+                outcome.offloaded += bytes;
+                evictions.insert(id, end);
+                continue;
+            }
+
+            let remedy = self.remedy(cx, peers, id, unreported + outcome.deleted);
+            if remedy == Remedy::Delete {
+                outcome.deleted += bytes;
+                evictions.insert(id, end);
+                peers.notify_leader(metadata, id, end);
+                self.before_deletions.get_or_insert((self.room.stored, now.plus_ms(FEEDBACK_MS)));
+                continue;
+            }
+
+            outcome.disputed += bytes;
+            if remedy != Remedy::Wait {
+                self.yielding.insert(id.topic);
+            }
+            if remedy == Remedy::Shorten {
+                outcome.has_shortened = true;
+                shortenings.insert(id, end);
+            }
         }
 
-        if excess > 0 {
-            self.floor = Some((stored.saturating_sub(excess), now.plus_ms(FREEING_MS)));
+        for (id, end) in evictions {
+            cx.send(cx.owner_of(id), SpaceMessage::Evict(id, end));
         }
-        excess
+        for (id, end) in shortenings {
+            cx.send(cx.owner_of(id), SpaceMessage::Shorten(id, end));
+        }
+        outcome
     }
 
-    fn set_blocked(&mut self, cx: &Context, dir: usize, is_blocked: bool) {
-        if std::mem::replace(&mut self.is_blocked, is_blocked) == is_blocked {
+    /// Collects the evidence on a partition, whose other replicas are about to gain `freed` bytes.
+    fn remedy(&self, cx: &Context, peers: &Peers, id: PartitionId, freed: u64) -> Remedy {
+        let metadata = cx.partition_metadata(id).expect("the caller has found it");
+        let own_id = BrokerId(cx.setup.node_id);
+        let now = cx.now.mono;
+        let counts = |broker: &BrokerId| {
+            metadata.replicas.contains(broker) && !metadata.adding_replicas.contains(broker)
+        };
+
+        let role = if metadata.leader == BrokerId::NONE || !counts(&own_id) {
+            Role::Inactive
+        } else if metadata.leader == own_id {
+            Role::Leader
+        } else {
+            Role::Follower { has_complete_leader: peers.is_complete(now, metadata.leader, id) }
+        };
+        let others =
+            || metadata.replicas.iter().filter(|broker| **broker != own_id && counts(broker));
+        let room = |broker: &BrokerId| peers.room(cx, metadata, *broker, freed, self.room.capacity);
+        let is_urgent = self.room.excess() >= self.room.reserve / 2;
+
+        decide(Evidence {
+            role,
+            is_shortened: self.shortened.contains_key(&id),
+            peers: &others().map(room).collect::<Vec<_>>(),
+            shortened_peers: others()
+                .filter(|broker| !peers.is_complete(now, **broker, id))
+                .count(),
+            is_short_alone: self
+                .is_alone_for(now, if is_urgent { URGENT_ALONE_MS } else { ALONE_MS }),
+        })
+    }
+
+    fn is_alone_for(&self, now: Mono, ms: u64) -> bool {
+        self.alone_since.is_some_and(|since| since.plus_ms(ms) <= now)
+    }
+
+    /// Updates what the disk lacks. The records that it has dropped alone still count.
+    fn update_shortage(&mut self, now: Mono, wanted: u64, outcome: Outcome) {
+        let missing =
+            self.shortened.values().map(|log| log.missing_bytes).fold(0, u64::saturating_add);
+        let with_missing =
+            |bytes: u64| bytes.saturating_add(missing).saturating_sub(self.room.spare());
+        // Room that no deletion here would gain is no reason for others to delete.
+        let deletable =
+            wanted.saturating_sub(outcome.offloaded).min(outcome.deleted + outcome.disputed);
+        let lacking = with_missing(deletable);
+        let lacking_alone = with_missing(deletable.saturating_sub(outcome.deleted));
+
+        // The other replicas must see a shortage even if this round has ended it.
+        if lacking >= self.lacking.0 {
+            self.lacking = (lacking, now.plus_ms(REPORT_MS));
+        }
+
+        if lacking_alone > self.room.tolerance() {
+            self.alone_since.get_or_insert(now);
+        } else {
+            self.alone_since = None;
+        }
+        if lacking_alone == 0 {
+            self.yielding.clear();
+        }
+
+        if self.room.spare() > missing.saturating_add(self.room.tolerance()) {
+            self.room_since.get_or_insert(now);
+        } else {
+            self.room_since = None;
+        }
+    }
+
+    fn announce_yielding(&self, cx: &mut Context, dir: usize, previous_count: usize) {
+        let path = cx.setup.log_dirs[dir].path.display();
+        if self.yielding.is_empty() {
+            info!(target: target::STORAGE, "{path}: the disk has as much room as those of other replicas again");
+        } else if previous_count == 0 {
+            warn!(
+                target: target::STORAGE,
+                event = "disk_short",
+                "{path}: the disk lacks room that other replicas have, so its largest topics are \
+                 led elsewhere and keep fewer records here"
+            );
+        }
+
+        let topics = Arc::new(self.yielding.clone());
+        cx.send_all(|| SpaceMessage::Yield { dir, topics: Arc::clone(&topics) });
+    }
+
+    /// Has one shortened replica copied again, if the disk has room for that.
+    fn maybe_restore(&self, cx: &mut Context, peers: &Peers) {
+        let Some(since) = self.room_since else { return };
+        let now = cx.now.mono;
+        let mut logs = restorable(&self.shortened, self.room.spare(), now.since(since) / 1_000_000);
+        if let Some((id, _)) = logs.find(|(id, leader)| peers.is_complete(now, *leader, *id)) {
+            cx.send(cx.owner_of(id), SpaceMessage::Restore(id));
+        }
+    }
+
+    fn find_obstacle(&self, now: Mono, is_protected: bool, outcome: Outcome) -> Option<Obstacle> {
+        if self.room.excess() == 0 {
+            None
+        } else if is_protected {
+            Some(Obstacle::Protected)
+        } else if self.room.excess() <= self.room.tolerance() {
+            None
+        } else if self.limiter.is_futile() {
+            Some(Obstacle::Futile)
+        } else {
+            let is_stuck = outcome.disputed > 0 && !outcome.has_shortened;
+            (is_stuck && self.is_alone_for(now, 2 * ALONE_MS)).then_some(Obstacle::Replicas)
+        }
+    }
+
+    fn set_obstacle(&mut self, cx: &Context, dir: usize, obstacle: Option<Obstacle>) {
+        if std::mem::replace(&mut self.obstacle, obstacle) == obstacle {
             return;
         }
 
         let path = cx.setup.log_dirs[dir].path.display();
-        if is_blocked {
+        if let Some(obstacle) = obstacle {
             warn!(
                 target: target::STORAGE,
-                "{path}: the disk has reached millrace.retention.disk.percent, but no topic on it \
-                 allows a deletion; check millrace.retention.min.ms and the disk's other files"
+                event = "retention_blocked",
+                "{path}: the disk has reached millrace.retention.disk.percent, but {obstacle}"
             );
         } else {
             info!(target: target::STORAGE, "{path}: retention by disk is no longer blocked");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn space_that_is_reported_late_is_not_freed_twice() {
-        let mut rounds = Rounds::default();
-        let mut limit = |ms, stored, excess| {
-            rounds.limit_deletion(Mono(0).plus_ms(ms), stored, excess, SpaceLevel::Ample)
-        };
-
-        assert_eq!(limit(0, 1_000, 100), 100);
-        assert_eq!(limit(100, 900, 100), 0);
-        assert_eq!(limit(200, 930, 130), 30, "new records are still made up for");
-        assert_eq!(limit(FREEING_MS, 900, 100), 100, "another program has taken the space");
     }
 }

@@ -72,6 +72,35 @@ fn producers_leave_the_headroom_and_retention_bytes_frees_segments_of_the_defaul
 }
 
 #[test]
+fn other_files_cost_no_record_while_the_logs_are_small() {
+    let mut machine = start(&["logs"]);
+    machine.world.disk_mut().put("/other", vec![0; 21 << 20]);
+    configure(&mut machine, BROKER, "", "millrace.retention.disk.percent", "60");
+
+    assert_eq!(write(&mut machine, "logs", 3), None);
+    run_for(&mut machine, 30_000);
+    assert_eq!(stored_bytes(&machine, "logs") / MIB, 3);
+}
+
+#[test]
+fn a_single_node_waits_and_warns_after_a_large_step_of_its_clock() {
+    const CENTURY_MS: i64 = 36_500 * 86_400_000;
+    let mut machine = start(&["logs"]);
+    configure(&mut machine, TOPIC, "logs", "retention.ms", &CENTURY_MS.to_string());
+    assert_eq!(write(&mut machine, "logs", 1), None);
+
+    machine.world.jump_wall(2 * CENTURY_MS);
+    for (wait_ms, is_waiting) in [(3_500_000, true), (300_000, false)] {
+        run_for(&mut machine, wait_ms);
+        assert_eq!(stored_bytes(&machine, "logs") > MIB, is_waiting);
+        assert_eq!(
+            machine.findings().iter().any(|finding| finding.check == "clock-skewed"),
+            is_waiting
+        );
+    }
+}
+
+#[test]
 fn a_flooding_topic_pays_for_its_space_and_protected_topics_never_do() {
     let mut machine = start(&["flood", "quiet", "exempt", "young", "compacted"]);
     for topic in ["quiet", "exempt", "young", "compacted"] {
@@ -97,5 +126,6 @@ fn a_flooding_topic_pays_for_its_space_and_protected_topics_never_do() {
     run_for(&mut machine, 15_000);
     let stored_mib = ["flood", "quiet", "exempt", "young", "compacted"]
         .map(|topic| stored_bytes(&machine, topic) / MIB);
-    assert_eq!(stored_mib, [0, 0, 2, 2, 2]);
+    // The newest segment of each log stays, and the quiet logs have no other.
+    assert_eq!(stored_mib, [0, 2, 2, 2, 2]);
 }

@@ -1,0 +1,78 @@
+//! Gives each turn the time that the node believes ([`crate::shared::clock`]).
+
+use millrace_io::{Mono, Now, ShardId, WallMs};
+use millrace_replication::BrokerId;
+
+use crate::shard::context::{Context, Phase};
+use crate::shared::clock::{TimeSource, offset_ms};
+
+/// A shard evaluates the clocks again after this many milliseconds, or after a step of that size.
+const REFRESH_MS: u64 = 1_000;
+/// The time in a response is ignored if its request was sent more than this many milliseconds ago.
+const ROUND_TRIP_MS_MAX: u64 = 5_000;
+
+/// A shard's copy of the latest evaluation.
+#[derive(Debug, Default)]
+pub(super) struct ShardClock {
+    system_offset_ms: i64,
+    /// What is subtracted from the system's time.
+    correction_ms: i64,
+    may_expire: bool,
+    valid_until: Mono,
+}
+
+impl Context {
+    /// Sets the time of a turn from the system's clocks. Returns whether [`Self::may_expire`] has changed.
+    #[inline]
+    pub(crate) fn set_time(&mut self, system: Now) -> bool {
+        let is_outdated = system.mono >= self.clock.valid_until
+            || offset_ms(system).abs_diff(self.clock.system_offset_ms) > REFRESH_MS;
+        let has_changed = is_outdated && self.evaluate_clocks(system);
+
+        let wall = WallMs(system.wall.0.wrapping_sub(self.clock.correction_ms));
+        self.now = Now { wall, ..system };
+        has_changed
+    }
+
+    #[cold]
+    fn evaluate_clocks(&mut self, system: Now) -> bool {
+        // Until then, the shard does not know whether there are other nodes.
+        if self.phase < Phase::Serving {
+            return false;
+        }
+
+        let has_peers = self.image.brokers().any(|broker| broker.id.0 != self.setup.node_id);
+        let source = self.setup.shared.limits.clocks.evaluate(system, has_peers);
+        if self.id == ShardId(0) {
+            self.counters.clock_skewed.set(source.problem().is_some().into());
+        }
+
+        let could_expire = self.clock.may_expire;
+        self.clock = ShardClock {
+            system_offset_ms: offset_ms(system),
+            correction_ms: if let TimeSource::Peers { ahead_ms } = source { ahead_ms } else { 0 },
+            may_expire: matches!(source, TimeSource::System | TimeSource::Peers { .. }),
+            valid_until: system.mono.plus_ms(REFRESH_MS),
+        };
+        self.clock.may_expire != could_expire
+    }
+
+    /// Whether the time is certain enough to delete anything because of its age.
+    pub(crate) const fn may_expire(&self) -> bool {
+        self.clock.may_expire
+    }
+
+    /// Returns the uncorrected time, which the kernel gives to files and other nodes compare.
+    pub(crate) const fn system_now(&self) -> Now {
+        Now { wall: WallMs(self.now.wall.0.wrapping_add(self.clock.correction_ms)), ..self.now }
+    }
+
+    /// Records the time in another node's response. Apache Kafka and earlier versions send 0.
+    pub(crate) fn record_peer_clock(&self, node: BrokerId, clock_ms: i64, requested_at: Mono) {
+        let is_recent = requested_at.plus_ms(ROUND_TRIP_MS_MAX) > self.now.mono;
+        if clock_ms > 0 && is_recent {
+            let time = Now { wall: WallMs(clock_ms), ..self.now };
+            self.setup.shared.limits.clocks.record_peer(node, time);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! How much room the logs on a disk have, and how far deleting them helps.
+
+use millrace_engine::{DiskBudget, DiskUsage, SpaceLevel};
+use millrace_io::Mono;
+
+/// How long a file system may take to report the space of a removed file, in milliseconds.
+const FREEING_MS: u64 = 10_000;
+
+/// The logs' size compared with their limit, in bytes. The percentage applies to the capacity.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Room {
+    pub(super) stored: u64,
+    /// The logs plus the free space. Other files and snapshots are not part of it.
+    pub(super) capacity: u64,
+    /// The part of the capacity that should stay free.
+    pub(super) reserve: u64,
+}
+
+impl Room {
+    pub(super) fn new(usage: DiskUsage, stored: u64) -> Self {
+        if usage.total_bytes == 0 {
+            return Self { stored, capacity: u64::MAX, reserve: 0 };
+        }
+
+        let capacity = stored.saturating_add(usage.free_bytes);
+        Self { stored, capacity, reserve: usage.reserve_bytes(capacity) }
+    }
+
+    /// Returns the room for a replica that moves here, to which tiered copies give way.
+    pub(super) fn for_moves(budget: &DiskBudget) -> u64 {
+        let logs = budget.logs();
+        let room = Self::new(budget.usage(), logs.bytes);
+        let room = Self { stored: logs.bytes.saturating_sub(logs.tiered_bytes), ..room };
+        // The copy continues until the next measurement.
+        room.spare().saturating_sub(room.tolerance() / 2)
+    }
+
+    pub(super) const fn excess(self) -> u64 {
+        self.reserve.saturating_sub(self.capacity - self.stored)
+    }
+
+    pub(super) const fn spare(self) -> u64 {
+        (self.capacity - self.stored).saturating_sub(self.reserve)
+    }
+
+    /// Returns the excess up to which a disk waits for the others, because equal disks differ a little.
+    pub(super) fn tolerance(self) -> u64 {
+        (self.capacity / 20).min(self.reserve / 2)
+    }
+}
+
+/// A decision to reduce the logs, by whose effect the next one is made.
+#[derive(Clone, Copy, Debug)]
+struct Reduction {
+    at: Mono,
+    room: Room,
+    written: u64,
+    /// The size below which the logs are not reduced.
+    floor: u64,
+    is_probe: bool,
+}
+
+impl Reduction {
+    /// Whether about as much capacity has vanished as was deleted since, as under a snapshot. A much
+    /// larger loss has another cause.
+    fn is_futile(&self, room: Room, written: u64) -> bool {
+        let deleted = (self.room.stored + (written - self.written)).saturating_sub(room.stored);
+        let lost = self.room.capacity.saturating_sub(room.capacity);
+        deleted > 0 && (deleted / 2..=deleted * 2).contains(&lost)
+    }
+}
+
+/// Keeps the logs from shrinking again before the previous deletion has freed space. Until then,
+/// only their growth is deleted.
+#[derive(Debug, Default)]
+pub(super) struct Limiter {
+    last: Option<Reduction>,
+    is_futile: bool,
+}
+
+impl Limiter {
+    /// Returns how much of the excess to free now. `written` counts all bytes ever appended.
+    pub(super) fn limit(&mut self, now: Mono, room: Room, written: u64, level: SpaceLevel) -> u64 {
+        let mut bytes = room.excess();
+        // Even empty logs would not leave the reserve free.
+        self.is_futile = bytes > 0 && level == SpaceLevel::Full && room.capacity <= room.reserve;
+        if bytes == 0 || self.is_futile {
+            return 0;
+        }
+
+        let mut is_probe = false;
+        if let Some(last) = self.last {
+            // The wait is halved when producers are about to be refused.
+            let wait_ms = if level == SpaceLevel::Ample { FREEING_MS } else { FREEING_MS / 2 };
+            let is_settled = now >= last.at.plus_ms(wait_ms);
+            self.is_futile = is_settled && last.is_futile(room, written);
+
+            // Another program may have taken that much by chance, which one more segment shows.
+            is_probe = self.is_futile && level != SpaceLevel::Ample && !last.is_probe;
+            if is_probe {
+                bytes = 1;
+            } else if !is_settled || self.is_futile {
+                return bytes.min(room.stored.saturating_sub(last.floor));
+            }
+        }
+
+        let floor = room.stored.saturating_sub(bytes);
+        self.last = Some(Reduction { at: now, room, written, floor, is_probe });
+        bytes
+    }
+
+    /// Whether the last call found that deleting does not help.
+    pub(super) const fn is_futile(&self) -> bool {
+        self.is_futile
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a function from the seconds and the stored, free and written bytes to the deletion.
+    fn limiter(level: SpaceLevel) -> impl FnMut(u64, u64, u64, u64) -> u64 {
+        let mut limiter = Limiter::default();
+        move |seconds, stored, free, written| {
+            let room = Room { stored, capacity: stored + free, reserve: 400 };
+            limiter.limit(Mono(0).plus_ms(seconds * 1_000), room, written, level)
+        }
+    }
+
+    #[test]
+    fn space_that_is_reported_late_is_not_freed_twice() {
+        let mut limit = limiter(SpaceLevel::Ample);
+        assert_eq!(limit(0, 1_000, 300, 0), 100);
+        assert_eq!(limit(1, 900, 300, 0), 0);
+        assert_eq!(limit(2, 930, 270, 30), 30, "new records are still made up for");
+        assert_eq!(limit(10, 900, 100, 30), 300, "another program has taken more space");
+    }
+
+    #[test]
+    fn logs_keep_their_size_under_a_snapshot() {
+        let mut limit = limiter(SpaceLevel::Ample);
+        assert_eq!(limit(0, 1_000, 300, 0), 100);
+        assert_eq!(limit(600, 900, 300, 0), 0);
+        assert_eq!(limit(700, 950, 250, 50), 50);
+        assert_eq!(limit(800, 900, 380, 50), 20, "the snapshot is gone");
+    }
+
+    #[test]
+    fn a_full_disk_tries_one_more_segment() {
+        for (freed, expected) in [(0, 0), (10, 390)] {
+            let mut limit = limiter(SpaceLevel::Full);
+            assert_eq!(limit(0, 2_000, 0, 0), 400);
+            assert_eq!(limit(10, 1_600, 0, 0), 1);
+            assert_eq!(limit(20, 1_590, freed, 0), expected);
+        }
+        assert_eq!(limiter(SpaceLevel::Full)(0, 300, 0, 0), 0, "the logs are too small to help");
+    }
+
+    #[test]
+    fn other_files_do_not_count_against_the_percentage() {
+        let usage = DiskUsage {
+            total_bytes: 10_000_000_000,
+            free_bytes: 1_000_000_000,
+            percent_max: Some(80),
+            ..DiskUsage::default()
+        };
+        assert_eq!(Room::new(usage, 1_000_000_000).spare(), 500_000_000);
+        assert_eq!(Room::new(usage, 4_000_000_000).excess(), 250_000_000);
+    }
+}

@@ -15,6 +15,7 @@
 //!   --balance       three nodes grow to five and lose one, with faults during the balancer's moves
 //!   --zones         nodes in three racks lose a whole rack, and then a node or a disk
 //!   --service       faults on all nodes at once, and backlogs on thin links
+//!   --retention     a foreign file, a small disk or a wrong clock on one node
 //!   --boundaries    boundary values in every field of every request, and restarts
 //!   --bad-source    boundary values in the responses of a mirror's source
 //!   --bad-store     boundary values in the objects of a store
@@ -73,6 +74,7 @@ enum Kind {
     Balance,
     Zones,
     Service,
+    Retention,
     Boundaries,
     BadSource,
     BadStore,
@@ -144,6 +146,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--balance" => options.kind = Kind::Balance,
             "--zones" => options.kind = Kind::Zones,
             "--service" => options.kind = Kind::Service,
+            "--retention" => options.kind = Kind::Retention,
             "--boundaries" => options.kind = Kind::Boundaries,
             "--bad-source" => options.kind = Kind::BadSource,
             "--bad-store" => options.kind = Kind::BadStore,
@@ -155,7 +158,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
                 let flags = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
                              --disaster --balance --zones --bad-source --bad-store --service \
-                             --tell --all --plant";
+                             --retention --tell --all --plant";
                 return Err(format!("{other} is none of {flags}"));
             }
         }
@@ -178,6 +181,7 @@ impl Options {
             Kind::Balance => " --balance",
             Kind::Zones => " --zones",
             Kind::Service => " --service",
+            Kind::Retention => " --retention",
             Kind::Boundaries => " --boundaries",
             Kind::BadSource => " --bad-source",
             Kind::BadStore => " --bad-store",
@@ -252,6 +256,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Balance => cluster::balance::play(seed, report),
         Kind::Zones => cluster::balance::zones::play(seed, report),
         Kind::Service => cluster::service::play(seed, options.cluster_plant, report),
+        Kind::Retention => cluster::service::retention::play(seed, report),
         Kind::Boundaries => cluster::boundaries::play(seed, options.cluster_plant, report).0,
         Kind::BadSource => cluster::mirror::boundaries::play(seed, report),
         Kind::BadStore => cluster::tier::boundaries::play(seed, report),

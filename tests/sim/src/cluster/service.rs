@@ -10,6 +10,7 @@
 mod copying;
 mod outages;
 mod requests;
+pub mod retention;
 
 use millrace_quorum::RoleName;
 use millrace_world::Rng;
@@ -69,6 +70,9 @@ struct Run {
     wait: Wait,
     /// The last quorum epoch in which a controller was active and all nodes served.
     settled_epoch: Option<i32>,
+    /// The number of requests that the scripted client has repeated.
+    retries: u64,
+    guard: Option<retention::Guard>,
 }
 
 /// Runs the simulation of one seed.
@@ -89,6 +93,9 @@ impl Script for Run {
 
     fn pause(&mut self, ms: u64) -> Checked {
         self.cluster.run(ms * MS)?;
+        if let Some(guard) = self.guard {
+            guard.check(&self.cluster)?;
+        }
 
         if self.is_electing() {
             self.wait.in_elections += ms * MS;
@@ -125,6 +132,10 @@ impl Run {
         if is_mirror {
             cluster.nodes.push(Node::new(nodes, terms, rng.word(), is_traced));
         }
+        Self::of(cluster)
+    }
+
+    fn of(mut cluster: Cluster) -> Self {
         for node in &mut cluster.nodes {
             node.world.coarsen();
             node.set_disk_size(DISK_BYTES);
@@ -132,7 +143,7 @@ impl Run {
             node.has_default_timeouts = true;
             node.overrides = vec![("offsets.topic.num.partitions", "1".to_owned())];
         }
-        Self { cluster, wait: Wait::default(), settled_epoch: None }
+        Self { cluster, wait: Wait::default(), settled_epoch: None, retries: 0, guard: None }
     }
 
     /// Forms the cluster, creates the topics and starts the clients.

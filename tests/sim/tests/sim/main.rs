@@ -17,6 +17,7 @@ mod merging;
 mod moves;
 mod placement;
 mod resumption;
+mod retention;
 mod seeds;
 mod service;
 mod shards;

@@ -41,6 +41,17 @@ pub(super) fn config((name, value): (&str, &str)) -> CreatableTopicConfig {
     CreatableTopicConfig { name: name.to_owned(), value: Some(value.to_owned()) }
 }
 
+pub(super) fn fetch_request(topic: &str, partition: i32, fetch_offset: i64) -> FetchRequest {
+    let partitions = vec![FetchPartition {
+        partition,
+        fetch_offset,
+        partition_max_bytes: 1 << 10,
+        ..Default::default()
+    }];
+    let topics = vec![FetchTopic { topic: topic.to_owned(), partitions, ..Default::default() }];
+    FetchRequest { topics, ..Default::default() }
+}
+
 impl Run {
     /// Repeats a request until `code_of` finds no error in the response.
     pub(super) fn retry<R: Request>(
@@ -72,6 +83,7 @@ impl Run {
                     return Ok(response);
                 }
             }
+            self.retries += 1;
             self.pause(RETRY_MS).map_err(|violation| describe(error, violation))?;
         }
         Err(describe(error, "it never succeeds".to_owned()))
@@ -106,7 +118,7 @@ impl Run {
         for index in 0..PROBED_PARTITIONS {
             let offset =
                 self.write(Target::Leader(PROBED, index), PROBED, index, batch(0, b"probe"))?;
-            self.read(index, offset)?;
+            self.read(PROBED, index, offset)?;
         }
         self.commit()
     }
@@ -131,18 +143,14 @@ impl Run {
         Ok(response.responses[0].partition_responses[0].base_offset)
     }
 
-    fn read(&mut self, partition: i32, fetch_offset: i64) -> Checked {
-        let partitions = vec![FetchPartition {
-            partition,
-            fetch_offset,
-            partition_max_bytes: 1 << 10,
-            ..Default::default()
-        }];
-        let topics =
-            vec![FetchTopic { topic: PROBED.to_owned(), partitions, ..Default::default() }];
-        let request = FetchRequest { topics, ..Default::default() };
-
-        self.retry(Target::Leader(PROBED, partition), &request, 12, |response| {
+    pub(super) fn read(
+        &mut self,
+        topic: &'static str,
+        partition: i32,
+        fetch_offset: i64,
+    ) -> Checked {
+        let request = fetch_request(topic, partition, fetch_offset);
+        self.retry(Target::Leader(topic, partition), &request, 12, |response| {
             let data = &response.responses[0].partitions[0];
             if data.error_code == 0 && data.records.as_ref().is_none_or(Bytes::is_empty) {
                 ErrorCode::OffsetNotAvailable.code()

@@ -50,6 +50,7 @@ impl ShardSlots {
         }
 
         let mut period_end = Mono(0);
+        let mut release_due = Mono(0);
         let mut turns_in_period = 0_u64;
         let counters = Arc::clone(driver.counters());
         let mut accept_pauses = 0;
@@ -62,8 +63,11 @@ impl ShardSlots {
             turns_in_period += 1;
             // A shard that was nearly idle for a period returns free memory to the system.
             if now.mono >= period_end {
-                if std::mem::take(&mut turns_in_period) <= QUIET_TURNS_MAX {
+                if std::mem::take(&mut turns_in_period) <= QUIET_TURNS_MAX
+                    || now.mono >= release_due
+                {
                     sys::release_free_memory();
+                    release_due = now.mono.plus_ms(BUSY_RELEASE_MS);
                 }
                 period_end = now.mono.plus_ms(QUIET_MS);
             }
@@ -166,3 +170,5 @@ fn timed_step(
 /// free memory to the operating system.
 const QUIET_MS: u64 = 1_000;
 const QUIET_TURNS_MAX: u64 = 200;
+/// A thread that is never idle does so this often, or it would keep what opening its logs has freed.
+const BUSY_RELEASE_MS: u64 = 30_000;

@@ -221,8 +221,8 @@ impl Log {
         let Ok(producers) = producer_snapshot::decode(&checkpoint.producers) else { return false };
 
         self.producers = producers;
-        let segments: Vec<Segment> =
-            checkpoint.segments.iter().map(SegmentCheckpoint::to_segment).collect();
+        let mut segments = Vec::with_capacity(SegmentList::capacity_for(checkpoint.segments.len()));
+        segments.extend(checkpoint.segments.iter().map(SegmentCheckpoint::to_segment));
         self.segments = SegmentList::from(segments);
         self.offsets = Offsets::from_checkpoint(checkpoint);
         self.snapshots.restore_stored_end(self.offsets.written());

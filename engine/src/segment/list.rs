@@ -53,6 +53,12 @@ impl SegmentList {
         Self::from(Vec::with_capacity(1))
     }
 
+    /// Returns the capacity for `count` segments that lets a long log roll without being copied.
+    /// Doubling would waste megabytes.
+    pub(crate) const fn capacity_for(count: usize) -> usize {
+        count + count / 16
+    }
+
     /// Returns the segment to which the log appends.
     #[inline]
     pub(crate) fn active(&self) -> &Segment {
@@ -255,9 +261,9 @@ impl SegmentList {
             segment.bytes_before = sealed.bytes_before + sealed.bytes;
             self.members.push(Member::new(self.active_index()));
         }
-        // Doubling would waste megabytes in a long log.
-        if self.segments.len() == self.segments.capacity() {
-            self.segments.reserve_exact(self.segments.len() / 8 + 1);
+        let count = self.segments.len();
+        if count == self.segments.capacity() {
+            self.segments.reserve_exact(Self::capacity_for(count + 1) - count);
         }
         self.segments.push(segment);
     }

@@ -658,7 +658,7 @@ pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
         });
     }
 
-    entries.sort_by(|left, right| left.name.cmp(&right.name));
+    entries.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     Ok(entries)
 }
 

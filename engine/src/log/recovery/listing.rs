@@ -252,7 +252,8 @@ impl Recovery {
             u32::try_from(entries[index].length).ok()
         };
 
-        let mut segments = Vec::new();
+        let count = entries.iter().filter(|entry| entry.name.ends_with(LOG_SUFFIX)).count();
+        let mut segments = Vec::with_capacity(SegmentList::capacity_for(count));
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
             let Some((base, LOG_SUFFIX)) = parse_file_name(&entry.name) else {
                 continue;
@@ -280,7 +281,6 @@ impl Recovery {
             segments.push(segment);
         }
 
-        segments.shrink_to_fit();
         SegmentList::from(segments)
     }
 }

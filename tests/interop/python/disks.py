@@ -17,11 +17,14 @@ SHUTDOWN, NO_FLUSH = 0x8004587D, 2
 class Disk:
     """A filesystem in a file."""
 
-    def __init__(self, it, size, within=None):
+    def __init__(self, it, size, within=None, xfs=False):
         folder = within.path if within else it.folder
         self.file, self.path = f"{folder}/disk", f"{folder}/mounted"
         os.mkdir(self.path)
-        subprocess.run(["mkfs.ext4", "-q", "-m0", self.file, size], check=True, capture_output=True)
+        command = ["mkfs.ext4", "-q", "-m0", self.file, size]
+        if xfs:
+            command = ["mkfs.xfs", "-q", "-m", "reflink=1", "-l", "size=64m", "-d", f"file,name={self.file},size={size}"]
+        subprocess.run(command, check=True, capture_output=True)
 
     def __enter__(self):
         subprocess.run(["mount", "-o", "loop", self.file, self.path], check=True)

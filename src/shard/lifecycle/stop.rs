@@ -29,6 +29,7 @@ pub(super) struct Stop {
     /// because the next startup would otherwise trust an outdated checkpoint.
     unclean: BTreeSet<usize>,
     metadata_closing: bool,
+    is_grace_over: bool,
     /// The offsets of all logs, which shard 0 collects.
     pub(super) offsets: Vec<LogOffsets>,
 }
@@ -62,8 +63,18 @@ impl Supervisor<'_> {
 
     /// Closes the remaining connections when the grace period for requests ends.
     pub(super) fn on_stop_due(&mut self) {
+        self.lifecycle.stop.is_grace_over = true;
         self.network.close_all_clients(self.cx);
         self.maybe_close_logs();
+    }
+
+    /// Returns whether a log is being truncated, as is common after its leadership has moved. If
+    /// it were closed now, it would have no checkpoint, and the next startup might scan all of it.
+    fn awaits_truncation(&self) -> bool {
+        let mut partitions = self.replicas.partitions().iter();
+        !self.lifecycle.stop.is_grace_over
+            && partitions
+                .any(|partition| partition.is_half_truncated() && !partition.log.has_failed())
     }
 
     /// Closes the logs once no client is connected. Returns true on progress.
@@ -74,6 +85,7 @@ impl Supervisor<'_> {
             && !self.network.has_clients()
             && !self.replicas.has_deferred_logs()
             && !self.replicas.moves().is_moving()
+            && !self.awaits_truncation()
         {
             self.cx.phase = Phase::Closing;
             debug!(target: target::SERVER, shard = self.cx.id.0, "the shard closes its logs");

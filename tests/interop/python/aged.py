@@ -263,6 +263,7 @@ class Job:
             self.cluster.wait(f"{node.address} is ready", lambda: node.get("/readyz"))
             self.start_seconds.append(time.monotonic() - launched)
             self.cpu_seconds -= cpu_seconds(node)
+            self.checks.true(f"{node.address} needs no recovery", "was not clean" not in node.process.errors(10_000))
 
         self.await_sync()
         self.balance_leaders()

@@ -42,6 +42,8 @@ READERS = 16
 FAULT_SECONDS = max(15, SECONDS // 40)
 EXPIRY_SECONDS = 30
 DISK_PERCENT = 80
+# A disk that is short alone tolerates 5% more. Afterwards it has no room to copy the unwritten blocks again.
+SHORT_DISK_PERCENT = 88
 RATIO_MAX = 1.2
 # Idle nodes write so little that a few pages would decide the ratio.
 IDLE_BYTES_PER_SECOND_MIN = 1000
@@ -238,15 +240,17 @@ class Job:
         if self.begin_fault("disk", 0.15, "a foreign file puts the first node's logs above the limit"):
             data = Path(self.nodes[0].data)
             log_bytes = self.bytes - self.elapsed() // EXPIRY_SECONDS * PARTITIONS * self.history.segment_bytes
-            free_bytes = int(log_bytes * (100 / (DISK_PERCENT + 2) - 1))
+            free_bytes = int(log_bytes * (100 / SHORT_DISK_PERCENT - 1))
             allocate(data.parent / "foreign", shutil.disk_usage(data).free - free_bytes)
             self.aborted.wait(FAULT_SECONDS)
             (data.parent / "foreign").unlink()
+            self.checks.true("the node notices the foreign file", "event=disk_short" in log_of(self.nodes[0]))
 
         if self.begin_fault("clock", 0.25, "the second node's clock is a year ahead"):
             self.set_clock("+365d")
             self.aborted.wait(FAULT_SECONDS)
             self.set_clock("+0")
+            self.checks.true("the node notices its clock", "event=clock_skewed" in log_of(self.nodes[1]))
 
         for index, node in enumerate(self.nodes):
             if self.begin_fault("restarts", 0.35 + 0.05 * index, f"node {index + 1} restarts"):

@@ -18,8 +18,16 @@
 //! bytes are a second archive with the fields that were added to version 2. In the same way,
 //! those bytes may begin with `DELETIONS_MAGIC`, a `u32` length and a third archive.
 //!
+//! While a broker runs, it appends increments to the file (`checkpoint/increment.rs`).
+//!
 //! Version 1 was stored only in the first log directory, covered the logs of all directories, and
 //! identified them by path.
+
+mod increment;
+mod stored_segments;
+mod tracker;
+
+pub use tracker::CheckpointTracker;
 
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
@@ -45,7 +53,7 @@ const CRC_AT: usize = 24;
 const DELETIONS_MAGIC: &[u8] = b"MILLRDEL";
 
 /// The checkpointed state of one segment. Offsets are plain integers so that they can be archived.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SegmentCheckpoint {
     /// The base offset, after which the segment's files are named.
     pub base_offset: i64,
@@ -71,7 +79,7 @@ pub struct SegmentCheckpoint {
 }
 
 /// The checkpointed state of one partition's log.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PartitionCheckpoint {
     /// The segments in ascending order, ending with the active one. The list is empty if the log
     /// has no directory yet, and opening the log then looks for one.
@@ -214,9 +222,28 @@ impl ShardCheckpoint {
         Some(())
     }
 
-    /// Decodes file content. It checks the header, the CRC and the archive, in that order.
+    /// Decodes file content, and applies the increments that follow the archive.
     pub fn decode(bytes: &[u8]) -> Result<Self, CheckpointError> {
-        let (header, archive) = bytes
+        let (checkpoint, increments) = Self::decode_first(bytes)?;
+        increment::apply_all(checkpoint, increments).map(|(checkpoint, _)| checkpoint)
+    }
+
+    /// Returns file content with the same state and no increments. All of them must be intact.
+    pub fn merge(bytes: impl AsRef<[u8]>) -> Result<Vec<u8>, CheckpointError> {
+        let (checkpoint, increments) = Self::decode_first(bytes.as_ref())?;
+        let (checkpoint, torn) = increment::apply_all(checkpoint, increments)?;
+        if !torn.is_empty() {
+            return Err(CheckpointError::Crc);
+        }
+
+        // The file can be large, so its memory is released before the next copy is made.
+        drop(bytes);
+        Ok(checkpoint.encode())
+    }
+
+    /// Checks the header, the CRC and the archive, in that order. Also returns the bytes after them.
+    fn decode_first(bytes: &[u8]) -> Result<(Self, &[u8]), CheckpointError> {
+        let (header, rest) = bytes
             .split_first_chunk::<SHARD_CHECKPOINT_HEADER_BYTES>()
             .ok_or(CheckpointError::Header)?;
         if !header.starts_with(&SHARD_CHECKPOINT_MAGIC) {
@@ -230,9 +257,8 @@ impl ShardCheckpoint {
 
         let length = u64::from(u32_at(header, ARCHIVE_BYTES_AT))
             | (u64::from(u32_at(header, ARCHIVE_BYTES_AT + 4)) << 32);
-        if length != archive.len() as u64 {
-            return Err(CheckpointError::Header);
-        }
+        let parts = usize::try_from(length).ok().and_then(|length| rest.split_at_checked(length));
+        let (archive, rest) = parts.ok_or(CheckpointError::Header)?;
         if crc::crc32c(archive) != u32_at(header, CRC_AT) {
             return Err(CheckpointError::Crc);
         }
@@ -244,7 +270,7 @@ impl ShardCheckpoint {
             .ok_or(CheckpointError::Header)?;
         checkpoint.decode_extra(extra).ok_or(CheckpointError::Archive)?;
         checkpoint.decode_deletions(extra).ok_or(CheckpointError::Archive)?;
-        Ok(checkpoint)
+        Ok((checkpoint, rest))
     }
 
     fn read(archive: &[u8]) -> Result<Self, rancor::Error> {

@@ -13,6 +13,8 @@
 //! a new epoch, and append them twice. Kafka can read such a file, and uses the last entry for each
 //! ID.
 
+use std::collections::BTreeMap;
+
 use millrace_wire::{Reader, WireError, Writer};
 
 use crate::crc;
@@ -25,6 +27,8 @@ pub const SNAPSHOT_VERSION: i16 = 1;
 /// The length of the version and the CRC, which covers the rest of the file.
 const HEADER_BYTES: usize = 6;
 const CRC_POSITION: usize = 2;
+/// The entries follow the header and their count.
+const ENTRIES_POSITION: usize = HEADER_BYTES + 4;
 const ENTRY_BYTES: usize = 46;
 
 /// The reason that a snapshot file cannot be used. The state can still be rebuilt from an older
@@ -80,14 +84,16 @@ impl From<WireError> for SnapshotError {
 
 /// Encodes `state` as the content of a snapshot file.
 pub fn encode(state: &ProducerState) -> Vec<u8> {
-    let count: usize = state.iter().map(|(_, entry)| entry.batches().len().max(1)).sum();
-    let mut writer = Writer::over(Vec::with_capacity(HEADER_BYTES + 4 + ENTRY_BYTES * count));
-    writer.i16(SNAPSHOT_VERSION);
-    // This is a placeholder for the CRC.
-    writer.u32(0);
-    writer.array_count(Some(count));
+    encode_entries(state.len(), state.iter())
+}
 
-    for (producer_id, entry) in state.iter() {
+/// Encodes about `count` producers, which must be in the order of their ids.
+pub(crate) fn encode_entries<'a>(
+    count: usize,
+    entries: impl Iterator<Item = (ProducerId, &'a ProducerEntry)>,
+) -> Vec<u8> {
+    let mut writer = begin(count);
+    for (producer_id, entry) in entries {
         let older = entry.batches().split_last().map(|(_, older)| older);
         for batch in older.unwrap_or_default() {
             write_entry(&mut writer, producer_id, entry, Some(*batch));
@@ -97,8 +103,50 @@ pub fn encode(state: &ProducerState) -> Vec<u8> {
         let last = entry.last_batch().map(|last| BatchMetadata { timestamp, ..*last });
         write_entry(&mut writer, producer_id, entry, last);
     }
+    finish(writer)
+}
 
+/// Returns each producer's id and encoded entries in a snapshot whose checksum is already verified.
+pub(crate) fn split(snapshot: &[u8]) -> impl Iterator<Item = (i64, &[u8])> {
+    let (entries, _) =
+        snapshot.get(ENTRIES_POSITION..).unwrap_or_default().as_chunks::<ENTRY_BYTES>();
+    let id =
+        |entry: &[u8; ENTRY_BYTES]| entry.first_chunk().copied().map_or(-1, i64::from_be_bytes);
+    entries.chunk_by(move |a, b| id(a) == id(b)).map(move |run| (id(&run[0]), run.as_flattened()))
+}
+
+/// Replaces the encoded entries of some producers. A producer without entries is removed.
+pub(crate) fn replace(snapshot: &[u8], replacements: &BTreeMap<i64, Vec<u8>>) -> Vec<u8> {
+    let mut writer = begin(snapshot.len() / ENTRY_BYTES + replacements.len());
+    let mut remaining = replacements.iter().peekable();
+    for (id, entries) in split(snapshot) {
+        while let Some((_, replacement)) = remaining.next_if(|(next, _)| **next <= id) {
+            writer.raw(replacement);
+        }
+        if !replacements.contains_key(&id) {
+            writer.raw(entries);
+        }
+    }
+
+    for (_, replacement) in remaining {
+        writer.raw(replacement);
+    }
+    finish(writer)
+}
+
+/// Begins a snapshot with room for `count` entries. [`finish`] fills in the CRC and the count.
+fn begin(count: usize) -> Writer {
+    let mut writer = Writer::over(Vec::with_capacity(ENTRIES_POSITION + ENTRY_BYTES * count));
+    writer.i16(SNAPSHOT_VERSION);
+    writer.raw(&[0; ENTRIES_POSITION - CRC_POSITION]);
+    writer
+}
+
+fn finish(writer: Writer) -> Vec<u8> {
     let mut bytes = writer.into_vec();
+    let count = i32::try_from((bytes.len() - ENTRIES_POSITION) / ENTRY_BYTES).unwrap_or(i32::MAX);
+    bytes[HEADER_BYTES..ENTRIES_POSITION].copy_from_slice(&count.to_be_bytes());
+
     let crc = crc::crc32c(&bytes[HEADER_BYTES..]);
     bytes[CRC_POSITION..HEADER_BYTES].copy_from_slice(&crc.to_be_bytes());
     bytes

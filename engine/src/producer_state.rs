@@ -23,10 +23,13 @@
 //! stored twice. Memory is limited by rejecting new producers instead
 //! ([`ProducerState::check_producer_limit`]).
 
+mod changes;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use millrace_io::WallMs;
 
+use self::changes::Changes;
 use crate::batch::BatchHeader;
 use crate::ids::{Offset, ProducerId};
 
@@ -287,6 +290,7 @@ pub struct ProducerState {
     unreplicated: BTreeMap<Offset, Offset>,
     /// The sequence numbers at which unknown producers must resume. See [`Self::record_rejected`].
     refused: VecDeque<Refused>,
+    changes: Changes,
 }
 
 /// A rejected batch of an unknown producer, which the producer will retry.
@@ -433,6 +437,7 @@ impl ProducerState {
             Some(entry) => entry,
             None => self.producers.entry(producer_id).or_insert_with(ProducerEntry::unknown),
         };
+        self.changes.on_batch(producer_id, entry.last_seen);
         entry.enter_epoch(header.producer_epoch);
         entry.push(BatchMetadata {
             last_sequence: header.last_sequence(),
@@ -459,10 +464,12 @@ impl ProducerState {
         // This special marker makes the log forget all producers without an open transaction.
         if producer_id == ProducerId::RESET {
             self.producers.retain(|_, entry| entry.txn_first_offset.is_some());
+            self.changes = Changes::default();
             return None;
         }
 
         let entry = self.producers.entry(producer_id).or_insert(ProducerEntry::unknown());
+        self.changes.on_batch(producer_id, entry.last_seen);
         entry.enter_epoch(header.producer_epoch);
         entry.coordinator_epoch = marker.coordinator_epoch;
         entry.last_timestamp = marker.timestamp;
@@ -511,10 +518,16 @@ impl ProducerState {
     /// batch. A producer with an open transaction never expires.
     pub fn expire(&mut self, now: WallMs, expiration_ms: i64) -> usize {
         let before = self.producers.len();
-        self.producers.retain(|_, entry| {
-            entry.txn_first_offset.is_some()
-                || now.0.saturating_sub(entry.last_timestamp) < expiration_ms
+        self.producers.retain(|id, entry| {
+            let is_kept = entry.txn_first_offset.is_some()
+                || now.0.saturating_sub(entry.last_timestamp) < expiration_ms;
+            if !is_kept {
+                self.changes.add(*id);
+            }
+            is_kept
         });
+
+        self.changes.limit(self.producers.len());
         before - self.producers.len()
     }
 
@@ -539,10 +552,17 @@ impl ProducerState {
 
     /// Removes all producers and transactions.
     pub fn clear(&mut self) {
-        self.producers.clear();
-        self.ongoing.clear();
-        self.unreplicated.clear();
-        self.refused.clear();
+        *self = Self::default();
+    }
+
+    /// Returns the producers that have changed since the previous call, or `None` if any may have.
+    /// `unwritten` has the producers of the batches from `written` on.
+    pub(crate) fn take_changed(
+        &mut self,
+        written: Offset,
+        unwritten: Vec<ProducerId>,
+    ) -> Option<Vec<ProducerId>> {
+        self.changes.take(written, unwritten)
     }
 
     /// The producers in the order of their ids.
@@ -585,6 +605,7 @@ impl ProducerState {
             self.ongoing.insert(first_offset, producer_id);
         }
         self.producers.insert(producer_id, entry);
+        self.changes = Changes::default();
     }
 
     /// Rolls back a producer's state for a batch that could not be written.
@@ -600,6 +621,8 @@ impl ProducerState {
             Some(entry) => self.producers.insert(producer_id, *entry),
             None => self.producers.remove(&producer_id),
         };
+        self.changes.add(producer_id);
+        self.changes.limit(self.producers.len());
 
         if let Some(first_offset) = after.and_then(|entry| entry.txn_first_offset) {
             self.ongoing.remove(&first_offset);

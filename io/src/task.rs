@@ -37,7 +37,7 @@ pub struct Tasks<T> {
 struct Shared {
     now: Now,
     seq: u32,
-    submitted: Vec<(u32, Request)>,
+    submitted: Vec<(u32, Submitted)>,
     /// The operations and timers in flight, by sequence number.
     slots: BTreeMap<u32, Slot>,
     timers: Deadlines<u32>,
@@ -47,6 +47,14 @@ struct Slot {
     /// The task that waits for the reply.
     task: TaskId,
     reply: Option<Reply>,
+}
+
+/// A request, or an operation that only a method of [`Io`] starts.
+enum Submitted {
+    Request(Request),
+    WriteAt(FileRef, u64, Bytes),
+    Sync(FileRef),
+    Offload(Work),
 }
 
 /// An [`Op`] without its token and message type.
@@ -135,6 +143,11 @@ impl Value {
     fn into_entries(self) -> Vec<DirEntry> {
         let Self::Entries(entries) = self else { unreachable!("listing returns entries") };
         entries
+    }
+
+    fn into_output<O: 'static>(self) -> O {
+        let Self::Computed(output) = self else { unreachable!("a function returns its output") };
+        output.take().expect("the output has the function's type")
     }
 
     fn into_bytes(self) -> Bytes {
@@ -248,8 +261,24 @@ impl Shared {
 
     /// Turns the submitted requests into operations and timers.
     fn flush<M>(&mut self, owner: u32, ops: &mut Vec<Op<M>>) {
-        for (seq, request) in self.submitted.drain(..) {
+        for (seq, submitted) in self.submitted.drain(..) {
             let token = Token { owner, seq };
+            let request = match submitted {
+                Submitted::Request(request) => request,
+                Submitted::WriteAt(file, position, bytes) => {
+                    ops.push(Op::Write { token, file, position, chunks: vec![bytes] });
+                    continue;
+                }
+                Submitted::Sync(file) => {
+                    ops.push(Op::Sync { token, file });
+                    continue;
+                }
+                Submitted::Offload(work) => {
+                    ops.push(Op::ComputeOffloaded { token, work });
+                    continue;
+                }
+            };
+
             ops.push(match request {
                 Request::Store(request) => Op::Store { token, request: Box::new(request) },
                 Request::Create(path) => Op::Open { token, path, mode: OpenMode::Create },
@@ -337,10 +366,14 @@ impl<T> Future for Pending<T> {
 impl Io {
     /// Starts an operation.
     pub fn submit(&self, request: Request) -> InFlight {
+        self.enqueue(Submitted::Request(request))
+    }
+
+    fn enqueue(&self, submitted: Submitted) -> InFlight {
         let mut shared = lock(&self.shared);
         let seq = shared.seq.wrapping_add(1);
         shared.seq = seq;
-        shared.submitted.push((seq, request));
+        shared.submitted.push((seq, submitted));
         shared.slots.insert(seq, Slot { task: self.task, reply: None });
         InFlight { seq, shared: Arc::clone(&self.shared) }
     }
@@ -353,6 +386,11 @@ impl Io {
     /// Opens a file for writing, and creates it if it is missing.
     pub fn create(&self, path: PathBuf) -> Pending<FileRef> {
         self.start(Request::Create(path), |value| value.into_file().0)
+    }
+
+    /// Like [`Self::create`], and also returns the file's length.
+    pub fn open_for_writing(&self, path: PathBuf) -> Pending<(FileRef, u64)> {
+        self.start(Request::Create(path), Value::into_file)
     }
 
     /// Opens a file for reading, and returns it with its length.
@@ -378,6 +416,27 @@ impl Io {
     /// Writes at the start of a file, without an fsync.
     pub fn write(&self, file: &FileRef, content: Bytes) -> Pending<()> {
         self.start(Request::Write(file.clone(), content), drop)
+    }
+
+    /// Writes at a position of a file, without an fsync.
+    pub fn write_at(&self, file: &FileRef, position: u64, content: Bytes) -> Pending<()> {
+        let operation = self.enqueue(Submitted::WriteAt(file.clone(), position, content));
+        Pending { operation, extract: drop }
+    }
+
+    /// Makes the data of a file durable.
+    pub fn sync(&self, file: &FileRef) -> Pending<()> {
+        Pending { operation: self.enqueue(Submitted::Sync(file.clone())), extract: drop }
+    }
+
+    /// Runs a function with [`Op::ComputeOffloaded`].
+    pub fn offload<I: Send + 'static, O: Send + 'static>(
+        &self,
+        input: I,
+        run: fn(I) -> O,
+    ) -> Pending<O> {
+        let operation = self.enqueue(Submitted::Offload(Work::new(input, run)));
+        Pending { operation, extract: Value::into_output }
     }
 
     /// Creates or replaces a file atomically and durably.

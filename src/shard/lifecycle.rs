@@ -26,6 +26,7 @@
 //! Connections that arrive before `Serve` wait in their sockets. A standalone node with many logs
 //! sends `Ready` early, and opens most of them after `Serve` (`replicas/deferred.rs`).
 
+mod checkpoint_file;
 mod dirs;
 pub(crate) mod errors;
 mod files;
@@ -53,8 +54,7 @@ mod truncations;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use millrace_engine::{LeaderEpoch, ShardCheckpoint};
+use millrace_engine::LeaderEpoch;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Mono, ShardId, Token};
 use millrace_replication::{Image, ImageDelta};
@@ -388,37 +388,6 @@ impl Supervisor<'_> {
     fn schedule_checkpoint(&mut self) {
         let deadline = self.cx.now.mono.plus_ms(self.cx.setup.storage.checkpoint_ms);
         self.lifecycle.deadlines.add(deadline, Timer::Checkpoint);
-    }
-
-    /// Encodes the checkpoint with which a later startup opens this shard's logs in one log
-    /// directory without scanning them.
-    fn shard_checkpoint(&self, log_dir: usize) -> Bytes {
-        let partitions = self
-            .replicas
-            .partitions()
-            .iter()
-            .filter(|partition| {
-                partition.log_dir == log_dir
-                    || self.replicas.moves().former_dir(partition.id) == Some(log_dir)
-            })
-            .filter_map(|partition| {
-                let directory = partition.name();
-                let checkpoint = match &partition.opening {
-                    Some(opening) => opening.checkpoint_to_keep()?,
-                    // Part of this log's state still describes the records being truncated.
-                    None if partition.is_half_truncated() => return None,
-                    None => partition.log.checkpoint(),
-                };
-                Some((directory, partition.id.topic.0, checkpoint))
-            })
-            .collect();
-
-        let checkpoint = ShardCheckpoint {
-            cache_id: self.cx.setup.log_dirs[log_dir].cache_id,
-            broker_epoch: Some(self.cx.broker_epoch()),
-            partitions,
-        };
-        Bytes::from(checkpoint.encode())
     }
 
     /// Starts to serve clients.

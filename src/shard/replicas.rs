@@ -4,6 +4,7 @@
 //! [`Replicas`] consists of parts with private state, whose methods borrow the other parts that they
 //! need. Its own methods are the sequences that involve many parts, such as a change of role.
 
+mod checkpoints;
 mod compaction;
 mod deferred;
 mod deletions;

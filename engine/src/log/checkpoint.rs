@@ -2,26 +2,54 @@
 
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::log::Log;
+use crate::producer_snapshot;
 
 impl Log {
     /// Returns the state that a later startup needs to open this log without reading it.
     pub fn checkpoint(&self) -> PartitionCheckpoint {
-        PartitionCheckpoint::of(self)
+        PartitionCheckpoint {
+            segments: self.segment_checkpoints(),
+            producers: self.written_producers(),
+            ..PartitionCheckpoint::summary_of(self)
+        }
     }
 
-    pub(super) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
-        let segments = if self.directory.is_missing() { &[] } else { &self.segments[..] };
-        let describe = |(index, segment)| SegmentCheckpoint::of(segment, self.abort_count(index));
-        segments.iter().enumerate().map(describe).collect()
+    /// Returns a snapshot of the producers that have changed since the previous call, and the ids of
+    /// those that were removed. Returns `None` if that is unknown, as after a recovery.
+    pub(crate) fn take_changed_producers(&mut self) -> Option<(Vec<u8>, Vec<i64>)> {
+        let unwritten = self.producers_before_unwritten().into_keys().collect();
+        let ids = self.producers.take_changed(self.offsets.written(), unwritten)?;
+        if ids.is_empty() {
+            return Some((Vec::new(), Vec::new()));
+        }
+
+        let earlier = self.producers_before_unwritten();
+        let written = |id| {
+            let entry = self.producers.entry(id)?;
+            earlier.get(&id).copied().unwrap_or(Some(entry))
+        };
+        let changed = ids.iter().filter_map(|id| Some((*id, written(*id)?)));
+        let removed = ids.iter().filter(|id| written(**id).is_none()).map(|id| id.0);
+        Some((producer_snapshot::encode_entries(ids.len(), changed), removed.collect()))
+    }
+
+    pub(crate) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
+        let count = if self.directory.is_missing() { 0 } else { self.segments.len() };
+        (0..count).map(|index| self.segment_checkpoint(index)).collect()
+    }
+
+    pub(crate) fn segment_checkpoint(&self, index: usize) -> SegmentCheckpoint {
+        SegmentCheckpoint::of(&self.segments[index], self.abort_count(index))
     }
 }
 
 impl PartitionCheckpoint {
-    pub(crate) fn of(log: &Log) -> Self {
+    /// Returns a log's state without its segments and producers.
+    pub(crate) fn summary_of(log: &Log) -> Self {
         let deletions_from =
             log.compacted.deletions_from().filter(|_| log.spec.config.cleanup_compact);
         Self {
-            segments: log.segment_checkpoints(),
+            segments: Vec::new(),
             log_start: log.offsets.log_start().0,
             high_watermark: log.offsets.high_watermark().0,
             written: log.offsets.written().0,
@@ -29,7 +57,7 @@ impl PartitionCheckpoint {
             epochs: log.epochs.to_checkpoint(),
             // This excludes unwritten batches, which may fail and have their offsets reused.
             producers_offset: log.offsets.written().0,
-            producers: log.written_producers(),
+            producers: Vec::new(),
             is_from_earlier_boot: false,
             deletions_from: deletions_from.map(|offset| offset.0),
         }

@@ -3,7 +3,7 @@
 //! This state can be rebuilt from the records, so the files only speed up recovery. They are
 //! replaced atomically (write, sync, rename) and never delay appends.
 
-use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_io::{IoError, Now, Op};
@@ -17,10 +17,10 @@ use crate::leader_epoch::{EpochEnd, LeaderEpochs};
 use crate::log::Log;
 use crate::log::txn_index::AbortedTxn;
 use crate::partition_metadata::{PARTITION_METADATA_FILE, write_partition_metadata};
-use crate::producer_state::{Admission, EndTxn, ProducerError, ProducerState};
+use crate::producer_state::{Admission, EndTxn, ProducerEntry, ProducerError, ProducerState};
 use crate::segment::{SNAPSHOT_SUFFIX, file_name};
 use crate::validate::{ProducerRules, ValidatedBatch};
-use crate::{LeaderEpoch, Offset, producer_snapshot};
+use crate::{LeaderEpoch, Offset, ProducerId, producer_snapshot};
 
 impl Log {
     /// Returns the producer state, which DescribeProducers reports.
@@ -137,11 +137,24 @@ impl Log {
     /// would otherwise be acknowledged as a duplicate, and a repeated marker would find its own
     /// epoch and end no transaction.
     pub(super) fn written_producers(&self) -> Vec<u8> {
-        let mut producers = Cow::Borrowed(&self.producers);
-        for (header, undo) in self.appender.unwritten().rev() {
-            producers.to_mut().rewind(header.producer_id, undo);
+        let earlier = self.producers_before_unwritten();
+        let written = self.producers.iter().filter_map(|(id, entry)| {
+            Some((id, earlier.get(&id).copied().unwrap_or(Some(entry))?))
+        });
+        producer_snapshot::encode_entries(self.producers.len(), written)
+    }
+
+    /// Returns the state that each producer with unwritten batches had before the first of them.
+    pub(super) fn producers_before_unwritten(
+        &self,
+    ) -> BTreeMap<ProducerId, Option<&ProducerEntry>> {
+        let mut earlier = BTreeMap::new();
+        for (header, undo) in self.appender.unwritten() {
+            if header.producer_id.is_some() {
+                earlier.entry(header.producer_id).or_insert(undo);
+            }
         }
-        producer_snapshot::encode(&producers)
+        earlier
     }
 
     /// Writes a producer snapshot at `offset`, which must be the written end of the log.

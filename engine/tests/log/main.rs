@@ -9,6 +9,7 @@
 )]
 
 mod aged;
+mod checkpoints;
 mod committed;
 mod compaction;
 mod costs;

@@ -8,7 +8,7 @@ use millrace_engine::{
 use super::TIMESTAMP;
 use super::rig::{Rig, base_offset_of, batch, producer_batch, small_segments};
 
-fn idempotent_batch(id: i64, base_sequence: i32) -> ValidatedBatch {
+pub(crate) fn idempotent_batch(id: i64, base_sequence: i32) -> ValidatedBatch {
     producer_batch(1, 1, TIMESTAMP, ProducerStamp { id: ProducerId(id), epoch: 0, base_sequence })
 }
 

@@ -1,4 +1,4 @@
-//! Writes the periodic checkpoints, each to a temporary file that is then renamed.
+//! Writes the periodic checkpoints. A shard's checkpoint gets only what has changed.
 //!
 //! They are usually not fsynced. A checkpoint torn by a power failure fails its CRC and is ignored,
 //! and an fsync makes the filesystem journal wait for the data in flight. The exceptions are:
@@ -7,15 +7,17 @@
 //! - One that lists a sealed segment of a replicated log. Without it, missing first segments would
 //!   look like retention, and the other replicas would delete their copies too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use millrace_engine::checkpoint::CheckpointTracker;
+use millrace_io::Completion;
 use millrace_io::task::{Io, Tasks};
-use millrace_io::{Completion, IoError};
 
 use crate::shard::context::{MessageBatch, TokenOwner, checkpoint_name};
 use crate::shard::lifecycle::Supervisor;
+use crate::shard::lifecycle::checkpoint_file::CheckpointFile;
 use crate::shard::lifecycle::offsets::OFFSET_FILES;
 
 /// The number of jobs per log directory: the shard's checkpoint, then Kafka's checkpoint files.
@@ -33,13 +35,26 @@ pub(super) fn job(log_dir: usize, file: usize) -> u32 {
 #[derive(Debug)]
 pub(super) struct CheckpointWrites {
     /// Each task returns its job and its result.
-    tasks: Tasks<(u32, Result<(), IoError>)>,
+    tasks: Tasks<(u32, Option<CheckpointFile>)>,
     jobs: BTreeSet<u32>,
+    /// The shard's checkpoints whose content is known, by job.
+    tracked: BTreeMap<u32, Tracked>,
+}
+
+#[derive(Debug, Default)]
+struct Tracked {
+    tracker: CheckpointTracker,
+    /// This is `None` until the first write has completed.
+    file: Option<CheckpointFile>,
 }
 
 impl Default for CheckpointWrites {
     fn default() -> Self {
-        Self { tasks: Tasks::new(TokenOwner::Checkpoints.id()), jobs: BTreeSet::new() }
+        Self {
+            tasks: Tasks::new(TokenOwner::Checkpoints.id()),
+            jobs: BTreeSet::new(),
+            tracked: BTreeMap::new(),
+        }
     }
 }
 
@@ -47,17 +62,6 @@ impl CheckpointWrites {
     pub(super) fn is_empty(&self) -> bool {
         self.jobs.is_empty()
     }
-}
-
-/// Replaces the file at `path` without an fsync.
-async fn replace_file(io: Io, path: PathBuf, content: Bytes) -> Result<(), IoError> {
-    let mut temporary = path.clone();
-    temporary.as_mut_os_string().push(".tmp");
-
-    let file = io.create(temporary.clone()).await?;
-    io.truncate(&file, 0).await?;
-    io.write(&file, content).await?;
-    io.rename(temporary, path).await
 }
 
 impl Supervisor<'_> {
@@ -78,18 +82,34 @@ impl Supervisor<'_> {
 
         self.lifecycle.checkpoint_bytes = 0;
         for dir in self.cx.online_log_dirs() {
-            let path = self.checkpoint_path(dir);
-            let content = self.shard_checkpoint(dir);
-            self.lifecycle.checkpoint_bytes += content.len() as u64;
-
-            let job = job(dir, SHARD_CHECKPOINT);
-            if self.has_replicated_segments(dir) {
-                self.begin_synced_write(job, path, content);
-            } else {
-                self.begin_checkpoint_write(job, path, content);
-            }
+            self.begin_checkpoint(dir, self.has_replicated_segments(dir));
         }
         self.replicas.forget_former_dirs();
+    }
+
+    /// Appends the changes to the checkpoint of a log directory, or replaces an unknown file.
+    fn begin_checkpoint(&mut self, dir: usize, must_sync: bool) {
+        let path = self.checkpoint_path(dir);
+        let job = job(dir, SHARD_CHECKPOINT);
+        let tracked = self.lifecycle.writes.tracked.entry(job).or_default();
+        let content = Bytes::from(self.replicas.checkpoint(self.cx, dir, &mut tracked.tracker));
+
+        let file = tracked.file;
+        self.lifecycle.checkpoint_bytes +=
+            file.map_or(content.len() as u64, |file| file.base_bytes);
+        match file {
+            Some(file) if content.is_empty() && file.is_durable_enough(must_sync) => {}
+            Some(file) => self.spawn_write(job, |io| file.append(io, path, content, must_sync)),
+            None => {
+                self.spawn_write(job, |io| CheckpointFile::replace(io, path, content, must_sync));
+            }
+        }
+    }
+
+    /// Encodes a whole checkpoint, with which the caller replaces that of a log directory.
+    pub(super) fn shard_checkpoint(&mut self, log_dir: usize) -> Bytes {
+        self.lifecycle.writes.tracked.clear();
+        self.replicas.checkpoint(self.cx, log_dir, &mut CheckpointTracker::default()).into()
     }
 
     /// Whether this shard has a replicated log with a sealed segment in a log directory.
@@ -101,17 +121,18 @@ impl Supervisor<'_> {
         })
     }
 
-    /// Starts writing the shard's checkpoints with fsync, so that they survive a power failure.
+    /// Starts replacing the shard's checkpoints with fsync, so that no earlier state can return.
     pub(super) fn begin_synced_checkpoints(&mut self) {
+        self.lifecycle.writes.tracked.clear();
+        self.lifecycle.checkpoint_bytes = 0;
         for dir in self.cx.online_log_dirs() {
-            let path = self.checkpoint_path(dir);
-            let content = self.shard_checkpoint(dir);
-            self.begin_synced_write(job(dir, SHARD_CHECKPOINT), path, content);
+            self.begin_checkpoint(dir, true);
         }
-    }
 
-    fn begin_synced_write(&mut self, job: u32, path: PathBuf, content: Bytes) {
-        self.spawn_write(job, |io| async move { io.write_whole(path, content).await });
+        // A write of the renewal may be in flight, and may complete last.
+        if !self.lifecycle.is_renewed {
+            self.lifecycle.writes.tracked.clear();
+        }
     }
 
     /// Whether a write of this shard's checkpoints is in flight.
@@ -127,14 +148,14 @@ impl Supervisor<'_> {
         if self.lifecycle.writes.jobs.contains(&job) {
             self.lifecycle.offset_files.invalidate();
         } else {
-            self.spawn_write(job, |io| replace_file(io, path, content));
+            self.spawn_write(job, |io| CheckpointFile::replace(io, path, content, false));
         }
     }
 
     /// Starts a job, and submits its first operation.
     fn spawn_write<F>(&mut self, job: u32, write: impl FnOnce(Io) -> F)
     where
-        F: Future<Output = Result<(), IoError>> + Send + 'static,
+        F: Future<Output = Option<CheckpointFile>> + Send + 'static,
     {
         self.lifecycle.writes.jobs.insert(job);
         self.lifecycle.writes.tasks.spawn(|io| {
@@ -152,12 +173,18 @@ impl Supervisor<'_> {
 
     fn run_writes(&mut self) {
         let writes = &mut self.lifecycle.writes;
-        while let Some((job, result)) = writes.tasks.run(self.cx.now, &mut self.cx.ops) {
+        while let Some((job, file)) = writes.tasks.run(self.cx.now, &mut self.cx.ops) {
             writes.jobs.remove(&job);
-            if result.is_err() {
+            if file.is_none() {
                 // A failed write, as on a full disk, is abandoned. The old file stays in place.
                 self.lifecycle.truncations.on_write_failed();
                 self.lifecycle.offset_files.invalidate();
+                if writes.tracked.remove(&job).is_some_and(|tracked| tracked.file.is_some()) {
+                    // Replacing the file may succeed where appending has failed.
+                    self.replicas.mark_checkpoint_outdated();
+                }
+            } else if let Some(tracked) = writes.tracked.get_mut(&job) {
+                tracked.file = file;
             }
         }
     }

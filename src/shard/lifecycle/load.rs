@@ -18,7 +18,7 @@ use crate::shard::metadata::snapshot;
 /// The size limit of a text file. It allows for the offsets of several hundred thousand partitions.
 pub(super) const TEXT_BYTES_MAX: u32 = 64 << 20;
 /// The size limit of a shard checkpoint or a metadata snapshot.
-const ARCHIVE_BYTES_MAX: u32 = 1 << 30;
+pub(super) const ARCHIVE_BYTES_MAX: u32 = 1 << 30;
 
 /// The files to read from the directory of the metadata log. The default is none.
 #[derive(Default)]

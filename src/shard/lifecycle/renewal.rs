@@ -129,7 +129,7 @@ impl Supervisor<'_> {
         };
 
         let token = TOKEN;
-        self.cx.ops.push(match step {
+        let op = match step {
             Step::Retire(to) => Op::Rename { token, from: path, to },
             Step::Checkpoint(dir) => {
                 Op::WriteWhole { token, path, content: self.shard_checkpoint(dir) }
@@ -140,7 +140,8 @@ impl Supervisor<'_> {
             Step::SyncRetired | Step::SyncRemoval => {
                 Op::SyncDir { token, path: path.parent().map(Path::to_owned).unwrap_or_default() }
             }
-        });
+        };
+        self.cx.ops.push(op);
     }
 
     /// Finishes a step. Returns true if the completion belonged to the renewal.

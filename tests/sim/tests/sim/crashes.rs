@@ -1,5 +1,6 @@
 //! Tests what may happen while a broker serves before its recovery or a topic's creation is complete.
 
+use millrace_engine::ShardCheckpoint;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_sim::machine::Machine;
@@ -141,4 +142,30 @@ fn heavy_writes_cause_a_checkpoint_before_its_interval_ends() {
     let intervals = (machine.world.time() - begun).div_ceil(1_000 * MS);
     let count = versions.len() as u64 - 1;
     assert!(count > intervals && count <= intervals + 3, "{count} in {intervals} intervals");
+}
+
+#[test]
+fn checkpoint_grows_by_the_changes_until_they_are_merged() {
+    let mut machine = start(0);
+    create_topic(&mut machine, "t", LOGS);
+    run_for(&mut machine, 6_000);
+    let checkpoint = |machine: &Machine| {
+        machine.world.disk().content("/data/millrace-shard-0.checkpoint").unwrap().to_vec()
+    };
+
+    let mut merges = 0;
+    for count in 1..=100 {
+        let before = checkpoint(&machine);
+        assert_eq!(produce(&mut machine, "t", 0), 0);
+        run_for(&mut machine, 1_500);
+
+        let after = checkpoint(&machine);
+        match after.strip_prefix(&before[..]) {
+            Some(appended) => assert!(appended.len() < 1_000, "{} bytes", appended.len()),
+            None => merges += 1,
+        }
+        let (.., first) = &ShardCheckpoint::decode(&after).unwrap().partitions[0];
+        assert_eq!(first.written, count);
+    }
+    assert!((1..=4).contains(&merges), "{merges} merges");
 }

@@ -1,0 +1,45 @@
+//! Lists the shard's partitions for the checkpoint of a log directory.
+
+use millrace_engine::checkpoint::CheckpointTracker;
+
+use crate::shard::context::Context;
+use crate::shard::replicas::Replicas;
+
+impl Replicas {
+    /// Runs a round of `tracker`, and returns what must be written to its file.
+    pub(crate) fn checkpoint(
+        &mut self,
+        cx: &Context,
+        log_dir: usize,
+        tracker: &mut CheckpointTracker,
+    ) -> Vec<u8> {
+        let listed = self.partitions.iter_slots().filter(|(_, partition)| {
+            partition.log_dir == log_dir || self.moves.former_dir(partition.id) == Some(log_dir)
+        });
+
+        for slot in listed.map(|(slot, _)| slot).collect::<Vec<_>>() {
+            let Some(partition) = self.partitions.at_mut(slot) else { continue };
+            let name = partition.name();
+            let topic = partition.id.topic.0;
+            match &partition.opening {
+                Some(opening) => {
+                    if let Some(state) = opening.checkpoint_to_keep() {
+                        tracker.add_state(name, topic, state);
+                    }
+                }
+                // Part of this log's state still describes the records being truncated.
+                None if partition.is_half_truncated() => {}
+                None if partition.log_dir == log_dir => {
+                    tracker.add_log(name, topic, &mut partition.log);
+                }
+                None => tracker.add_state(name, topic, partition.log.checkpoint()),
+            }
+        }
+        tracker.finish(cx.setup.log_dirs[log_dir].cache_id, cx.broker_epoch())
+    }
+
+    /// Makes the next interval write the checkpoints, even if no log changes.
+    pub(crate) const fn mark_checkpoint_outdated(&mut self) {
+        self.partitions.mark_changed();
+    }
+}

@@ -608,6 +608,26 @@ impl ProducerState {
         self.changes = Changes::default();
     }
 
+    /// Adds what a state of later batches knows about a producer. The batches may overlap.
+    pub fn merge(&mut self, producer_id: ProducerId, later: &ProducerEntry) {
+        let mut entry = self.entry(producer_id).copied().unwrap_or(ProducerEntry::unknown());
+        entry.enter_epoch(later.epoch);
+        for batch in later.batches() {
+            if entry.last_batch().is_none_or(|last| last.last_offset < batch.last_offset) {
+                entry.push(*batch);
+            }
+        }
+
+        let merged = ProducerEntry {
+            coordinator_epoch: entry.coordinator_epoch.max(later.coordinator_epoch),
+            last_seen: entry.last_seen.max(later.last_seen),
+            batches: entry.batches,
+            batch_count: entry.batch_count,
+            ..*later
+        };
+        self.rewind(producer_id, Some(&merged));
+    }
+
     /// Rolls back a producer's state for a batch that could not be written.
     ///
     /// `before` is the producer's previous entry, or `None` if it was unknown. Batches must be

@@ -41,7 +41,7 @@ MUTANTS = [
     Mutant("tier-counted-twice", "size retention counts local copies of uploaded records", LEADER,
            "let total = remote_bytes", "let total = u64::from(@) * log.size_bytes() + remote_bytes", TIER),
     Mutant("tier-no-producers", "a remote segment forgets the producers of earlier ones", UPLOAD,
-           "self.scan.load_producers(&index.producers);", "if !@ { self.scan.load_producers(&index.producers); }",
+           "(index.producers, Producers::after)", "(if @ { Bytes::new() } else { index.producers }, Producers::after)",
            TIER),
     Mutant("tier-late-marker", "an index lacks the aborted transactions that end after its segment", UPLOAD,
            "|txn| txn.first_offset < end", "|txn| if @ { txn.last_offset < end } else { txn.first_offset < end }",

@@ -30,6 +30,7 @@ pub mod inspect;
 pub mod manifest;
 mod partition;
 mod probe;
+mod producers;
 mod progress;
 pub mod read;
 pub mod repair;

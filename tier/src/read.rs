@@ -8,6 +8,7 @@ use millrace_engine::{
 use millrace_io::StoreAction;
 
 use crate::format::{Chunk, Entry, INDEX, Index, Manifest, Prefix};
+use crate::producers::{Producers, complete, depth_of};
 use crate::settings::reserve;
 use crate::store::PARALLEL_MAX;
 use crate::task::Io;
@@ -81,11 +82,16 @@ pub(crate) async fn chunk_at(
     chunk(io, prefix, entry, wanted).await.map(Some)
 }
 
-/// Reads the index of the last entry. Without entries, it has no producers.
+/// Reads the index of the last entry. Its snapshot is completed from the earlier entries.
 pub(crate) async fn last_index(io: &Io, manifest: &Manifest) -> Result<Index> {
     let last = manifest.entries().next_back().copied();
     if let Some(last) = last {
-        return index(io, manifest.prefix, last).await;
+        let mut index = index(io, manifest.prefix, last).await?;
+        if depth_of(&index.producers) > 0 {
+            let producers = complete(io, manifest, index.producers).await?;
+            index.producers = io.compute(producers, Producers::encode).await?;
+        }
+        return Ok(index);
     }
 
     let producers = producer_snapshot::encode(&ProducerState::default()).into();

@@ -9,14 +9,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use millrace_engine::crc::crc32c;
-use millrace_engine::{
-    AbortedTxn, BatchEnd, BatchIter, BatchView, Offset, ProducerState, UploadSource, end_txn_of,
-    producer_snapshot,
-};
+use millrace_engine::{AbortedTxn, BatchEnd, BatchIter, Offset, UploadSource};
 use millrace_io::budget::Reservation;
 use millrace_io::{Condition, Details};
 
 use crate::format::{Chunk, Entry, Gap, INDEX, Index, LOG, Manifest, ObjectId, PROVISIONAL};
+use crate::producers::{self, DEPTH_MAX, Producers, depth_of};
 use crate::settings::reserve;
 use crate::store::{ObjectWriter, PARTS_MAX};
 use crate::task::{Io, Request};
@@ -38,7 +36,8 @@ pub(crate) async fn append(
     let mut position = source.position;
     // Without the previous entry's producers, they are replayed from the start of the segment.
     if !writer.load_previous_producers(io, draft).await? {
-        writer.scan.load_producers(&read_snapshot(io, &source.snapshot).await?);
+        let snapshot = read_snapshot(io, &source.snapshot).await?;
+        writer.scan.producers = io.compute(vec![snapshot], Producers::merged).await?;
         position = 0;
     }
 
@@ -69,7 +68,7 @@ pub(crate) async fn append(
         }
     }
 
-    writer.scan.producers.expire(io.now().wall, i64::try_from(expiration_ms).unwrap_or(i64::MAX));
+    writer.scan.producers.expire(io.now().wall, expiration_ms);
     writer.finish(io, draft, source.aborted).await
 }
 
@@ -96,7 +95,8 @@ pub(crate) async fn seal_at(
 
     let mut aborted = Vec::new();
     let mut batches = Vec::new();
-    let mut producers = None;
+    let mut snapshots = Vec::new();
+    let ends_with_entry = old.last().is_some_and(|entry| entry.end == end);
     for entry in old {
         entry.check_gap(draft.prefix)?;
         if entry.is_lost() {
@@ -111,14 +111,18 @@ pub(crate) async fn seal_at(
             }
         }
         aborted.extend(index.aborted);
-        producers = (entry.end == end).then_some(index.producers);
+
+        if depth_of(&index.producers) == 0 {
+            snapshots.clear();
+        }
+        snapshots.push(index.producers);
     }
     writer.feed_whole(io, batches.into()).await?;
 
     // A transaction that spans several entries is in the index of each.
     aborted.sort_by_key(|txn| txn.last_offset);
     aborted.dedup_by_key(|txn| txn.last_offset);
-    writer.finish_copy(io, draft, aborted, producers).await
+    writer.finish_copy(io, draft, aborted, ends_with_entry.then_some(snapshots)).await
 }
 
 /// Adds an entry up to `end` with these batches. If there are none, it records a loss. `producers`
@@ -138,7 +142,7 @@ pub(crate) async fn copy(
         writer.load_previous_producers(io, draft).await?;
     }
     writer.feed_whole(io, batches).await?;
-    writer.finish_copy(io, draft, aborted, producers).await
+    writer.finish_copy(io, draft, aborted, producers.map(|snapshot| vec![snapshot])).await
 }
 
 /// Records the loss of the offsets below `end`, which neither the tier nor the leader has.
@@ -225,7 +229,11 @@ impl EntryWriter {
             Err(error) => return Err(error),
         };
 
-        self.scan.load_producers(&index.producers);
+        self.scan.producers = if depth_of(&index.producers) >= DEPTH_MAX && !self.is_provisional {
+            producers::complete(io, draft, index.producers).await?
+        } else {
+            io.compute(index.producers, Producers::after).await?
+        };
         self.scan.producers_offset = draft.end;
         Ok(true)
     }
@@ -250,16 +258,16 @@ impl EntryWriter {
         Ok(())
     }
 
-    /// Ends the entry at its limit. A known snapshot replaces the computed producers.
+    /// Ends the entry at its limit. The snapshots of the copied entries replace the computed one.
     async fn finish_copy(
         mut self,
         io: &Io,
         draft: &mut Manifest,
         aborted: Vec<AbortedTxn>,
-        producers: Option<Bytes>,
+        snapshots: Option<Vec<Bytes>>,
     ) -> Result<()> {
-        if let Some(snapshot) = producers {
-            self.scan.load_producers(&snapshot);
+        if let Some(snapshots) = snapshots {
+            self.scan.producers = io.compute(snapshots, Producers::merged).await?;
         }
         self.scan.end = self.scan.limit;
         self.finish(io, draft, aborted).await
@@ -280,8 +288,7 @@ impl EntryWriter {
         aborted.retain(|txn| txn.first_offset < end);
         let max_timestamp =
             chunks.iter().map(|chunk| chunk.max_timestamp).max().unwrap_or(self.gap as i64);
-        let producers =
-            io.compute(producers, |state| producer_snapshot::encode(&state)).await?.into();
+        let producers = io.compute(producers, Producers::encode).await?;
         let index = Index { chunks, aborted, producers };
 
         // A provisional entry has its index after its batches, in the same object.
@@ -319,17 +326,12 @@ struct Scan {
     is_done: bool,
     bytes: u32,
     chunks: Vec<Chunk>,
-    producers: ProducerState,
+    producers: Producers,
     /// The offset below which `producers` reflected all batches when the scan began.
     producers_offset: Offset,
 }
 
 impl Scan {
-    /// As in recovery, producers are unknown if their snapshot is missing or corrupt.
-    fn load_producers(&mut self, snapshot: &[u8]) {
-        self.producers = producer_snapshot::decode(snapshot).unwrap_or_default();
-    }
-
     /// Verifies the batches in `bytes`, and indexes them as one chunk. Returns the range that
     /// belongs to the entry, and how to continue.
     fn feed(&mut self, bytes: &[u8]) -> Result<(Range<usize>, FeedOutcome)> {
@@ -362,9 +364,11 @@ impl Scan {
             }
 
             self.end = self.end.max(header.next_offset());
-            self.record(&batch);
+            if header.base_offset >= self.producers_offset {
+                self.producers.record(&batch);
+            }
         }
-        self.producers.on_high_watermark(self.end);
+        self.producers.state.on_high_watermark(self.end);
 
         if let Ok(length @ 1..) = u32::try_from(wanted.len()) {
             let crc = crc32c(&bytes[wanted.clone()]);
@@ -385,18 +389,6 @@ impl Scan {
             }
             (0, _) => Err(self.corrupt("has an invalid header")),
             (count, _) => Ok((wanted, FeedOutcome::Batches(count))),
-        }
-    }
-
-    /// Applies a batch to the producers, unless they already reflect it.
-    fn record(&mut self, batch: &BatchView<'_>) {
-        if batch.header.base_offset < self.producers_offset {
-            return;
-        }
-        if !batch.header.is_control() {
-            self.producers.record(&batch.header);
-        } else if let Ok(Some(marker)) = end_txn_of(batch) {
-            self.producers.record_marker(&batch.header, marker);
         }
     }
 

@@ -31,7 +31,7 @@ pub struct Index {
     /// Every aborted transaction that overlaps the entry, wherever its marker is. A fetch
     /// therefore needs no other index.
     pub aborted: Vec<AbortedTxn>,
-    /// The producer snapshot at the entry's end offset.
+    /// The producer snapshot at the entry's end offset. It may omit the producers of earlier entries.
     pub producers: Bytes,
 }
 

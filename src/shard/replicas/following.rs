@@ -20,6 +20,7 @@
 mod demand;
 mod exchange;
 pub(super) mod shared;
+mod slow_disks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +46,7 @@ use tracing::error;
 use self::demand::{Demand, OwnConnection};
 use self::exchange::{INTERRUPTION, Unusable};
 use self::shared::{Call, SharedResponse};
+use self::slow_disks::{SlowDisks, has_several_disks};
 use crate::logging::target;
 use crate::shard::context::{Context, NodeCondition, OffsetSpec, PartitionId, Recipient};
 use crate::shard::network::{Channel, FetchSize, InFlightRequest, Network};
@@ -139,6 +141,7 @@ struct Fetcher {
     /// Whether the shared fetcher has this one's positions. It then waits for each next request.
     is_sharing: bool,
     demand: Demand,
+    slow_disks: SlowDisks,
 }
 
 /// The active partitions of a fetcher that its next fetch omits.
@@ -157,6 +160,8 @@ pub(crate) struct Followers {
     by_partition: BTreeMap<PartitionId, FetcherId>,
     /// The fetcher of each fetch response whose batches are being appended.
     requests: Slab<FetcherId>,
+    /// The number of appends in flight of each response for which its fetcher no longer waits.
+    slow_responses: BTreeMap<Key, usize>,
     /// An empty vector, kept for decoding responses.
     spare: Vec<ReplicaData>,
 }
@@ -167,6 +172,7 @@ impl Followers {
             fetchers: BTreeMap::new(),
             by_partition: BTreeMap::new(),
             requests: Slab::new(REQUESTS_MAX),
+            slow_responses: BTreeMap::new(),
             spare: Vec::new(),
         }
     }
@@ -375,6 +381,10 @@ impl Replicas {
         if !cx.is_serving() {
             return;
         }
+        if has_several_disks(cx) && !from.is_catching_up {
+            self.followers.avoid_slow_disks(cx, &self.partitions, &mut self.deadlines, from);
+        }
+
         let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };
         let may_overlap = from.is_catching_up && !fetcher.partitions.is_empty();
         let is_free = !fetcher.is_requesting && (fetcher.appending == 0 || may_overlap);
@@ -490,6 +500,11 @@ impl Replicas {
                     if log.is_running()
                         && log.committed_offset() < log.log_end_offset()
                         && !(may_overlap && partition.is_below_high_watermark()) =>
+                {
+                    wake_by(now.plus_ms(SOON_MS));
+                }
+                (State::Fetching, Some(partition))
+                    if fetcher.slow_disks.is_paused(partition.log_dir) =>
                 {
                     wake_by(now.plus_ms(SOON_MS));
                 }
@@ -618,6 +633,8 @@ impl Replicas {
         }
         if fetcher.appending == 0 {
             self.followers.requests.remove(key);
+        } else {
+            fetcher.slow_disks.on_response(cx.now.mono, key);
         }
         self.follow(cx, network, from);
     }
@@ -799,6 +816,10 @@ impl Replicas {
 
     /// Handles the successful or failed append of a replicated batch.
     pub(crate) fn on_replicated(&mut self, cx: &mut Context, network: &mut Network, key: Key) {
+        if !self.followers.slow_responses.is_empty() && self.followers.end_slow_append(key) {
+            return;
+        }
+
         // The appends of the tier have no request.
         let Some(&from) = self.followers.requests.get(key) else { return };
         let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };

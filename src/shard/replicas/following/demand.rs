@@ -7,7 +7,7 @@ use millrace_io::Mono;
 const BUSY_BYTES: usize = 1 << 20;
 const WINDOW_MS: u64 = 1_000;
 /// A shard that needs longer to apply a response would delay the others too much.
-const SLOW_MS: u64 = 100;
+pub(super) const SLOW_MS: u64 = 100;
 /// A connection is kept for this long after it was last needed.
 const KEPT_MS: u64 = 10_000;
 

@@ -12,6 +12,8 @@
 //! ```
 //!
 //! No fetch is sent while a shard applies a response, because the leader would repeat its records.
+//! On a node with several log directories, the partitions of a shard that takes too long leave the
+//! session until its next request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,9 @@ use millrace_net::messages::fetch::FetchPartition;
 use millrace_replication::BrokerId;
 
 use super::RECHECK_MS;
+use super::demand::SLOW_MS;
 use super::exchange::{self, INTERRUPTION, Unusable};
+use super::slow_disks::has_several_disks;
 use crate::shard::context::{Context, NodeCondition, PartitionId};
 use crate::shard::network::{Channel, InFlightRequest, Network, PeerEvent};
 use crate::shard::replicas::{ReplicaMessage, Timer};
@@ -102,7 +106,10 @@ struct SharedFetcher {
     /// The partitions whose entries have changed since the latest fetch.
     changed: BTreeSet<PartitionId>,
     waiting: BTreeMap<ShardId, Waiting>,
-    applying: BTreeSet<ShardId>,
+    /// The shards that apply a response, with the time at which each counts as slow.
+    applying: BTreeMap<ShardId, Mono>,
+    /// The slow shards that still apply a response, with the positions that were taken out.
+    suspended: BTreeMap<ShardId, Vec<Change>>,
     in_flight: Option<InFlightFetch>,
     /// When the latest fetch was sent.
     requested_at: WallMs,
@@ -162,7 +169,9 @@ impl SharedFetchers {
             PeerEvent::Ready => {}
             // An unused connection stays open until it fails, so a shard can always return to it.
             PeerEvent::Lost | PeerEvent::NeedsRoute
-                if fetcher.waiting.is_empty() && fetcher.applying.is_empty() =>
+                if fetcher.waiting.is_empty()
+                    && fetcher.applying.is_empty()
+                    && fetcher.suspended.is_empty() =>
             {
                 deadlines.reset(&mut fetcher.wake_at, None, Timer::SharedFetch(leader));
                 network.close_channel(cx, fetcher.channel());
@@ -188,6 +197,9 @@ impl SharedFetchers {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
         fetcher.wake_at = None;
         if fetcher.in_flight.is_none() {
+            if has_several_disks(cx) {
+                fetcher.suspend_slow(cx.now.mono);
+            }
             fetcher.release_due(cx);
         }
         self.advance(cx, network, deadlines, leader);
@@ -202,8 +214,14 @@ impl SharedFetchers {
         leader: BrokerId,
     ) {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
-        let is_free = fetcher.in_flight.is_none() && fetcher.applying.is_empty();
-        if !cx.is_serving() || !is_free || fetcher.waiting.is_empty() {
+        if !cx.is_serving() || fetcher.in_flight.is_some() || fetcher.waiting.is_empty() {
+            return;
+        }
+        if !fetcher.applying.is_empty() {
+            if has_several_disks(cx) {
+                let slow_at = fetcher.applying.values().min().copied();
+                deadlines.reset(&mut fetcher.wake_at, slow_at, Timer::SharedFetch(leader));
+            }
             return;
         }
 
@@ -220,7 +238,8 @@ impl SharedFetcher {
             positions: BTreeMap::new(),
             changed: BTreeSet::new(),
             waiting: BTreeMap::new(),
-            applying: BTreeSet::new(),
+            applying: BTreeMap::new(),
+            suspended: BTreeMap::new(),
             in_flight: None,
             requested_at: WallMs(0),
             session: ClientSession::default(),
@@ -241,6 +260,10 @@ impl SharedFetcher {
         until: Option<Mono>,
     ) {
         self.applying.remove(&shard);
+        if let Some(positions) = self.suspended.remove(&shard) {
+            changes.splice(..0, positions);
+        }
+
         if self.in_flight.is_some() {
             self.interrupt_fetch(cx, network);
         } else {
@@ -267,12 +290,31 @@ impl SharedFetcher {
     }
 
     fn on_leave(&mut self, shard: ShardId) {
-        let was_applying = self.applying.remove(&shard);
-        debug_assert!(was_applying && self.in_flight.is_none(), "{shard:?} leaves during a fetch");
+        if self.suspended.remove(&shard).is_some() {
+            return;
+        }
 
+        let was_applying = self.applying.remove(&shard).is_some();
+        debug_assert!(was_applying && self.in_flight.is_none(), "{shard:?} leaves during a fetch");
+        self.take_positions(shard);
+    }
+
+    /// Stops waiting for the slow shards, which may be blocked by a disk that others do not use.
+    fn suspend_slow(&mut self, now: Mono) {
+        let slow: Vec<_> = self.applying.extract_if(.., |_, slow_at| *slow_at <= now).collect();
+        for (shard, _) in slow {
+            let positions = self.take_positions(shard);
+            self.suspended.insert(shard, positions);
+        }
+    }
+
+    /// Removes a shard's partitions from the next fetch, and returns the changes that restore them.
+    fn take_positions(&mut self, shard: ShardId) -> Vec<Change> {
         let removed = self.positions.extract_if(.., |(_, owner), _| *owner == shard);
-        self.changed.extend(removed.map(|((id, _), _)| id));
+        let removed: Vec<_> = removed.map(|((id, _), position)| (id, Some(position))).collect();
+        self.changed.extend(removed.iter().map(|(id, _)| *id));
         self.forget_changes_without_session();
+        removed
     }
 
     fn apply_changes(&mut self, shard: ShardId, changes: Vec<Change>) {
@@ -386,7 +428,7 @@ impl SharedFetcher {
     ) {
         let waiting = self.waiting.remove(&shard);
         debug_assert!(waiting.is_some_and(|waiting| waiting.changes.is_empty()), "{shard:?}");
-        self.applying.insert(shard);
+        self.applying.insert(shard, cx.now.mono.plus_ms(SLOW_MS));
 
         let Self { leader, requested_at, .. } = *self;
         let response = SharedResponse { leader, requested_at, is_large, partitions };

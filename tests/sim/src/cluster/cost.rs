@@ -5,11 +5,12 @@ use millrace::setup::{OffsetFileIntervals, Setup};
 use millrace::shard::Shard;
 use millrace_net::Request;
 use millrace_replication::{Image, Principal};
+use millrace_world::DiskStall;
 
 use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario};
-use super::{Cluster, HEALING_NS, Parameters};
+use super::{Cluster, HEALING_NS, MS, Parameters};
 use crate::plan::many_shards;
 
 /// A function that runs one turn of a shard and measures it.
@@ -115,6 +116,13 @@ impl MeasuredCluster {
     /// Returns the number of partitions that the shards of the first node own.
     pub fn partitions(&self) -> u64 {
         self.0.nodes[0].counters().map(|counters| counters.partitions.get()).sum()
+    }
+
+    /// Keeps a log directory of a node from completing writes for a time.
+    pub fn freeze_disk(&mut self, node: usize, dir: &str, ms: u64) {
+        let until = self.0.now + ms * MS;
+        let stall = DiskStall { dir: dir.into(), until, blocks_shards: false };
+        self.0.nodes[node].world.stall_disk(stall);
     }
 
     /// Lets time pass.

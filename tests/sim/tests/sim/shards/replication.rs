@@ -1,8 +1,11 @@
 //! The fetches and connections that replication needs on three nodes with 64 shards each.
 
 use millrace_engine::{BatchBuilder, BatchSpec};
-use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use millrace_net::messages::produce::PartitionProduceData;
+use millrace_net::messages::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
+};
+use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest};
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_sim::cluster::cost::MeasuredCluster;
 
@@ -83,4 +86,56 @@ fn a_shard_has_its_own_connection_only_while_it_is_busy() {
     cluster.pause(12_000);
     assert_eq!(connections(&mut cluster), quiet);
     write(&mut cluster, 1, b"line");
+}
+
+#[test]
+fn a_followers_frozen_disk_delays_no_partition_on_its_other_disk() {
+    const PARTITIONS: i32 = 8;
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    builder.append(0, None, Some(b"line"), &[]);
+    let records = builder.build().expect("no codec");
+    let produce = |cluster: &mut MeasuredCluster, index, acks| {
+        let request = ProduceRequest {
+            acks,
+            timeout_ms: 500,
+            ..produce_request(TOPIC, index, records.clone())
+        };
+        cluster.call(&request, 9).responses[0].partition_responses[0].error_code
+    };
+
+    // With few shards, one has partitions on both disks. With many, they only share a connection.
+    for mut cluster in
+        [MeasuredCluster::start(NODES, |turn| turn()), MeasuredCluster::start_large(NODES)]
+    {
+        let assign = |partition_index| CreatableReplicaAssignment {
+            partition_index,
+            broker_ids: vec![1, 2, 3],
+        };
+        let topic = CreatableTopic {
+            name: TOPIC.to_owned(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: (0..PARTITIONS).map(assign).collect(),
+            configs: Vec::new(),
+        };
+        cluster.call(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }, 4);
+        cluster.pause(2_000);
+        write(&mut cluster, PARTITIONS, b"line");
+
+        let dirs = cluster.call_node(1, &DescribeLogDirsRequest { topics: None }, 4).results;
+        let [healthy, frozen] = [0, 1].map(|dir| &dirs[dir].topics[0].partitions);
+        cluster.freeze_disk(1, &dirs[1].log_dir, 3_000);
+        for (healthy, frozen) in healthy.iter().zip(frozen) {
+            assert_eq!(produce(&mut cluster, frozen.partition_index, 1), 0);
+            cluster.pause(10);
+            assert_eq!(produce(&mut cluster, healthy.partition_index, -1), 0);
+        }
+        let timed_out = ErrorCode::RequestTimedOut.code();
+        assert_eq!(produce(&mut cluster, frozen[0].partition_index, -1), timed_out);
+
+        cluster.pause(3_000);
+        for index in 0..PARTITIONS {
+            assert_eq!(produce(&mut cluster, index, -1), 0);
+        }
+    }
 }

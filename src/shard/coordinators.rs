@@ -12,9 +12,11 @@ mod group_memory;
 mod group_snapshot;
 pub(crate) mod groups;
 mod lag;
+mod latest_records;
 mod markers;
 pub(crate) mod offsets_topic;
 mod remote;
+mod replica_snapshots;
 mod runtime;
 pub(crate) mod shares;
 mod transactions;
@@ -46,6 +48,7 @@ use crate::shard::context::{
 use crate::shard::coordinators::group_memory::GroupMemory;
 use crate::shard::coordinators::lag::LagRounds;
 use crate::shard::coordinators::remote::Remotes;
+use crate::shard::coordinators::replica_snapshots::{Build, ReplicaSnapshots, Stage};
 use crate::shard::coordinators::runtime::{Instance, Runtime, append_result};
 use crate::shard::coordinators::shares::{ShareTimer, Shares};
 use crate::shard::coordinators::transactions::{Transactions, txn_config};
@@ -56,6 +59,8 @@ use crate::shard::replicas::{Replicas, refuse};
 enum Timer {
     /// A group snapshot checks again whether its log is durable.
     GroupSnapshot(PartitionId),
+    /// The replicas are checked for snapshots that are due.
+    ReplicaSnapshots,
     /// Consumer lag is computed.
     GroupLag,
     /// The partitions are checked for hanging transactions.
@@ -90,8 +95,10 @@ pub(crate) enum CoordinatorMessage {
 enum Pending {
     /// The leader of a partition is asked for its log start offset.
     RemoteStart(PartitionId),
-    /// A group coordinator's snapshot is being read.
-    GroupLoad(Instance),
+    /// A coordinator's snapshot is being read.
+    SnapshotLoad(Instance),
+    /// A replica's snapshot is being built.
+    ReplicaSnapshot(Box<(Build, Stage)>),
     /// A group coordinator's snapshot is being written.
     GroupSnapshot(Instance),
     /// The regular expressions of a group are being matched against the topics.
@@ -122,6 +129,7 @@ pub(crate) struct Coordinators {
     group_memory: GroupMemory,
     /// The partition whose snapshot is being written. The shard writes one at a time.
     snapshotting: Option<PartitionId>,
+    replica_snapshots: ReplicaSnapshots,
     lag: LagRounds,
     remote_starts: unread::RemoteStarts,
     txns: Runtime<TxnCoordinator>,
@@ -138,6 +146,7 @@ impl Coordinators {
             groups: Runtime::new(),
             group_memory: GroupMemory::default(),
             snapshotting: None,
+            replica_snapshots: ReplicaSnapshots::default(),
             lag: LagRounds::default(),
             remote_starts: unread::RemoteStarts::default(),
             txns: Runtime::new(),
@@ -256,7 +265,9 @@ impl CoordinatorsMut<'_> {
             return;
         }
 
-        self.load_groups(id);
+        if self.state.groups.hosted.contains_key(&id) {
+            self.begin_load(id);
+        }
         self.load_transactions(id);
         self.state.shares.coordinators.load(self.cx, self.replicas, id);
         self.resume_share_partitions(id);
@@ -264,6 +275,7 @@ impl CoordinatorsMut<'_> {
 
     /// Removes the coordinator of a partition. Its waiting requests fail with NOT_COORDINATOR.
     pub(crate) fn on_resigned(&mut self, id: PartitionId) {
+        self.state.replica_snapshots.forget(id);
         self.drop_groups(id);
         self.resign_transactions(id);
         self.state.txns.remove(id);
@@ -317,6 +329,7 @@ impl CoordinatorsMut<'_> {
             Some(Pending::GroupShareState(instance, group, partition)) => {
                 self.on_group_share_state(instance, &group, partition, response);
             }
+            Some(Pending::ReplicaSnapshot(build)) => self.on_build_response(*build, response),
             Some(Pending::RemoteStart(id)) => self.on_remote_start(id, &response),
             Some(Pending::ShareProgress(key)) => self.on_share_progress(&key, response),
             Some(Pending::Marker { partition, end, requester }) => {
@@ -348,8 +361,10 @@ impl CoordinatorsMut<'_> {
         let Some(key) = self.state.requests.key_at(token.seq) else { return };
 
         match self.state.requests.remove(key) {
-            Some(Pending::GroupLoad(instance))
-                if self.state.groups.instance_mut(instance).is_some() =>
+            Some(Pending::ReplicaSnapshot(build)) => self.on_build_completion(*build, completion),
+            Some(Pending::SnapshotLoad(instance))
+                if self.state.groups.instance_mut(instance).is_some()
+                    || self.state.txns.instance_mut(instance).is_some() =>
             {
                 self.on_snapshot_load_completion(instance.partition, completion);
             }
@@ -419,6 +434,7 @@ impl CoordinatorsMut<'_> {
             match timer {
                 Timer::GroupSnapshot(id) => self.on_group_snapshot_due(id),
                 Timer::Share(timer) => self.on_share_timer(timer),
+                Timer::ReplicaSnapshots => self.on_replica_snapshots_due(),
                 Timer::GroupLag => self.on_group_lag_due(),
                 Timer::Transactions => self.on_transactions_due(),
             }

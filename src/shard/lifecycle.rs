@@ -376,6 +376,7 @@ impl Supervisor<'_> {
         self.metadata().on_tallied();
         self.begin_checkpoints();
         self.lifecycle.truncations.try_again();
+        self.coordinators().check_replica_snapshots();
         self.check_replaced();
         self.retry_postponed();
         if self.cx.id == ShardId(0) {

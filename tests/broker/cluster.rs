@@ -7,6 +7,7 @@
 //! `MILLRACE_KILLS` sets the number of kills.
 
 mod conformance;
+mod coordinators;
 mod divergence;
 mod flow;
 mod hosts;

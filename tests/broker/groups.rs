@@ -24,7 +24,7 @@ use crate::support::{Broker, Connection, backends, env_or, wait_for, wait_until}
 
 /// A JoinGroup version that needs no extra round trip for the member id.
 const JOIN_VERSION: i16 = 3;
-const COMMIT_VERSION: i16 = 8;
+pub(crate) const COMMIT_VERSION: i16 = 8;
 const HEARTBEAT_VERSION: i16 = 1;
 /// With Kafka's backlog of 50, clients that connect together would wait a second to retry.
 const BACKLOG: &[&str] = &["--set", "socket.listen.backlog.size=2000"];
@@ -48,7 +48,7 @@ fn commit_request(group: &str, offset: i64) -> OffsetCommitRequest {
 }
 
 /// The committed offset of partition 0 of `t`, or `None` while the coordinator loads.
-fn committed(connection: &mut Connection, group: &str) -> Option<i64> {
+pub(crate) fn committed(connection: &mut Connection, group: &str) -> Option<i64> {
     let topics = vec![OffsetFetchRequestTopics {
         name: "t".to_owned(),
         partition_indexes: vec![0],
@@ -91,7 +91,7 @@ fn heartbeat_request(group: &str, member: &str, epoch: i32) -> ConsumerGroupHear
 }
 
 /// A commit for many partitions at once.
-fn commit_all(group: &str, partitions: i32, offset: i64) -> OffsetCommitRequest {
+pub(crate) fn commit_all(group: &str, partitions: i32, offset: i64) -> OffsetCommitRequest {
     let mut request = commit_request(group, offset);
     let offsets = (0..partitions).map(|partition_index| OffsetCommitRequestPartition {
         partition_index,

@@ -12,7 +12,7 @@
 //! | At | Field |
 //! | --- | --- |
 //! | 0 | magic `MILLRGRP` |
-//! | 8 | version u32 = 1, zero u32 |
+//! | 8 | version u32 = 1, leader epoch of the record before `until` plus one, or zero, i32 |
 //! | 16 | from i64: the offset at which log replay starts |
 //! | 24 | until i64: the snapshot reflects only records below this offset |
 //! | 32 | log start offset i64 when the snapshot was started |
@@ -26,7 +26,7 @@
 use bytes::Bytes;
 use millrace_engine::BatchEnd;
 use millrace_engine::crc::crc32c;
-use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, Offset, RecordIter};
+use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, LeaderEpoch, Offset, RecordIter};
 use millrace_io::WallMs;
 use millrace_wire::{Reader, WireError, Writer};
 
@@ -39,6 +39,7 @@ pub const TRAILER_BYTES: u32 = 64;
 
 const MAGIC: &[u8; 8] = b"MILLRGRP";
 const VERSION: u32 = 1;
+const EPOCH_AT: usize = 12;
 
 /// A snapshot file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,10 +85,22 @@ pub struct Trailer {
 impl Trailer {
     /// Encodes the trailer.
     pub fn encode(&self) -> Bytes {
+        self.encode_with_epoch(LeaderEpoch::NONE)
+    }
+
+    /// Returns the leader epoch in an encoded trailer, if it has one.
+    pub fn epoch_in(bytes: &[u8]) -> Option<LeaderEpoch> {
+        let stored = i32::from_be_bytes(*bytes.get(EPOCH_AT..)?.first_chunk()?);
+        (stored > 0).then(|| LeaderEpoch(stored - 1))
+    }
+
+    /// Encodes the trailer with the leader epoch of the record before `until`. The two identify a
+    /// prefix of a replicated log.
+    pub fn encode_with_epoch(&self, epoch: LeaderEpoch) -> Bytes {
         let mut writer = Writer::new();
         writer.raw(MAGIC);
         writer.u32(VERSION);
-        writer.u32(0); // This field is reserved.
+        writer.i32(epoch.0.wrapping_add(1));
         writer.i64(self.from);
         writer.i64(self.until);
         writer.i64(self.log_start);
@@ -115,7 +128,7 @@ impl Trailer {
         let mut reader = Reader::new(&front[MAGIC.len()..]);
         let mut read_fields = || -> Result<(u32, Self), WireError> {
             let version = reader.u32()?;
-            // The reserved field is skipped.
+            // The epoch is skipped.
             reader.u32()?;
             let trailer = Self {
                 from: reader.i64()?,

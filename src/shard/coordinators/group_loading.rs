@@ -1,22 +1,28 @@
-//! Loads a group coordinator from its snapshot, before the runtime replays the rest of the log.
+//! Loads a group or transaction coordinator from its snapshot, before the runtime replays the rest of the log.
 //!
-//! The load time therefore depends on the size of the groups' state and on what was written since
+//! The load time therefore depends on the size of its state and on what was written since
 //! the last snapshot, not on the log's history. A snapshot that is incomplete, too old or from
 //! another log is removed, and the whole log is replayed.
 
 use bytes::Bytes;
 use millrace_coordinator::snapshot_file::{FormatError, TRAILER_BYTES, Trailer, read_batches};
-use millrace_engine::{Log, Offset};
-use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Op, OpenMode, Token, WallMs};
+use millrace_engine::{LeaderEpoch, Offset};
+use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Now, Op, OpenMode, Token, WallMs};
+use millrace_transactions::TxnCoordinator;
+use millrace_wire::WireError;
 use tracing::warn;
 
 use crate::logging::target;
-use crate::shard::context::{Context, MessageBatch, OFFSETS_TOPIC, PartitionId, TokenOwner};
-use crate::shard::coordinators::group_snapshot::snapshot_path;
+use crate::shard::context::{Context, MessageBatch, PartitionId, TokenOwner};
+use crate::shard::coordinators::group_snapshot::{Snapshots, snapshot_path};
 use crate::shard::coordinators::groups::new_coordinator;
-use crate::shard::coordinators::runtime::{LOAD_BYTES, Load, Progress};
-use crate::shard::coordinators::{CoordinatorsMut, Pending};
-use crate::shard::replicas::Replicas;
+use crate::shard::coordinators::offsets_topic::Entry;
+use crate::shard::coordinators::runtime::{
+    Hosted, Instance, LOAD_BYTES, Load, Progress, StateMachine,
+};
+use crate::shard::coordinators::transactions::txn_config;
+use crate::shard::coordinators::{Coordinators, CoordinatorsMut, Pending};
+use crate::shard::replicas::{Partition, Replicas};
 
 /// The most groups that one log line names.
 const NAMES_REPORTED_MAX: usize = 10;
@@ -35,7 +41,7 @@ pub(crate) struct ReadingSnapshot {
 
 /// Why a snapshot is unusable.
 #[derive(Debug, thiserror::Error)]
-enum SnapshotError {
+pub(super) enum SnapshotError {
     #[error("{0}")]
     Io(IoError),
     #[error("{0}")]
@@ -52,6 +58,50 @@ enum SnapshotError {
     AheadOfLog,
     #[error("it is older than delete.retention.ms")]
     Expired,
+    #[error("the log may have been truncated since")]
+    OtherEpoch,
+    #[error("compaction may have removed later tombstones")]
+    BehindCompaction,
+}
+
+/// Takes the records of a snapshot.
+trait Restore {
+    fn restore(&mut self, now: Now, key: &[u8], value: &[u8]) -> Result<(), WireError>;
+}
+
+impl<M: StateMachine> Restore for M {
+    fn restore(&mut self, now: Now, key: &[u8], value: &[u8]) -> Result<(), WireError> {
+        self.replay_entry(now, Entry::Record { producer_id: None, key, value: Some(value) })
+    }
+}
+
+/// What a load needs of a hosted coordinator of either kind.
+struct Loadable<'a> {
+    instance: Instance,
+    coordinator: &'a mut dyn Restore,
+    snapshots: &'a mut Snapshots,
+    next_offset: &'a mut i64,
+    load: &'a Load,
+}
+
+impl<'a> Loadable<'a> {
+    fn of<M: StateMachine<Snapshots = Snapshots>>(
+        hosted: &'a mut Hosted<M>,
+        id: PartitionId,
+    ) -> Self {
+        let instance = hosted.instance(id);
+        let Hosted { coordinator, snapshots, next_offset, load, .. } = hosted;
+        Self { instance, coordinator, snapshots, next_offset, load }
+    }
+}
+
+impl Coordinators {
+    fn loadable(&mut self, id: PartitionId) -> Option<Loadable<'_>> {
+        match self.groups.hosted.get_mut(&id) {
+            Some(hosted) => Some(Loadable::of(hosted, id)),
+            None => self.txns.hosted.get_mut(&id).map(|hosted| Loadable::of(hosted, id)),
+        }
+    }
 }
 
 impl CoordinatorsMut<'_> {
@@ -93,7 +143,7 @@ impl CoordinatorsMut<'_> {
         id: PartitionId,
         bytes: &Bytes,
     ) -> Result<(), SnapshotError> {
-        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return Ok(()) };
+        let Some(hosted) = self.state.loadable(id) else { return Ok(()) };
         let Some(reading) = hosted.snapshots.reading.as_deref_mut() else { return Ok(()) };
 
         // This is set if the next batch is larger than the chunk that was read.
@@ -101,11 +151,12 @@ impl CoordinatorsMut<'_> {
         if reading.trailer.is_none() {
             let trailer = Trailer::decode(bytes)?;
             let Some(partition) = self.replicas.partitions().get(id) else { return Ok(()) };
-            check_snapshot(&partition.log, self.cx.now.wall, &trailer)?;
+            let end = partition.log.high_watermark();
+            check_snapshot(partition, self.cx.now.wall, &trailer, Trailer::epoch_in(bytes), end)?;
             reading.trailer = Some(trailer);
         } else {
-            let coordinator = &mut hosted.coordinator;
-            let replay = |key: &[u8], value: &[u8]| coordinator.replay_bytes(key, Some(value));
+            let replay =
+                |key: &[u8], value: &[u8]| hosted.coordinator.restore(self.cx.now, key, value);
             let read = read_batches(bytes, reading.records, replay)?;
             reading.position += read.consumed_bytes as u64;
             reading.records = read.next_record;
@@ -142,12 +193,14 @@ impl CoordinatorsMut<'_> {
             });
         }
 
-        hosted.next_offset = trailer.from;
-        self.cx.counters.group_records_loaded.add(reading.records);
+        *hosted.next_offset = trailer.from;
         let bytes = reading.bytes;
         hosted.snapshots.on_loaded(bytes, trailer.started_at.0);
         self.replicas.keep_tombstones_from(id, Offset(trailer.from));
-        self.cx.counters.group_snapshots_loaded.add(1);
+        if self.state.groups.hosted.contains_key(&id) {
+            self.cx.counters.group_records_loaded.add(trailer.records);
+            self.cx.counters.group_snapshots_loaded.add(1);
+        }
 
         self.load_log(id);
         Ok(())
@@ -157,16 +210,21 @@ impl CoordinatorsMut<'_> {
     /// could appear valid again once the log has grown. Nothing is replayed if this shard no longer
     /// has the partition or its coordinator.
     fn ignore_snapshot(&mut self, id: PartitionId, reason: &SnapshotError) {
-        self.cx.counters.group_snapshots_ignored.add(1);
+        let mut kind = "group";
+        if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
+            self.cx.counters.group_snapshots_ignored.add(1);
+            hosted.coordinator = new_coordinator(self.cx);
+        } else if let Some(hosted) = self.state.txns.hosted.get_mut(&id) {
+            kind = "transaction";
+            hosted.coordinator = TxnCoordinator::new(txn_config(self.cx));
+        }
+
         warn!(
             target: target::COORDINATOR,
-            partition = %format_args!("{OFFSETS_TOPIC}-{}", id.index),
-            "ignoring the group snapshot and replaying the whole log: {reason}"
+            partition = self.replicas.partitions().get(id).map(Partition::name),
+            "ignoring the {kind} snapshot and replaying the whole log: {reason}"
         );
-
-        let coordinator = new_coordinator(self.cx);
-        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
-        hosted.coordinator = coordinator;
+        self.state.replica_snapshots.forget(id);
 
         // The completion of the removal starts the replay.
         if let Some(path) = snapshot_path(self.replicas, id) {
@@ -199,8 +257,8 @@ impl CoordinatorsMut<'_> {
     }
 
     /// Starts loading a partition's coordinator, unless it is already loading or loaded.
-    pub(super) fn load_groups(&mut self, id: PartitionId) {
-        let Some(hosted) = self.state.groups.hosted.get_mut(&id) else { return };
+    pub(super) fn begin_load(&mut self, id: PartitionId) {
+        let Some(hosted) = self.state.loadable(id) else { return };
         let Some(partition) = self.replicas.partitions().get(id) else { return };
         if !matches!(hosted.load, Load::NotBegun) || hosted.snapshots.reading.is_some() {
             return;
@@ -209,9 +267,8 @@ impl CoordinatorsMut<'_> {
         hosted.snapshots.reading = Some(Box::default());
         self.count_loads();
 
-        // A replicated log may have been truncated and rewritten since its snapshot was taken.
         let log = &partition.log;
-        if log.high_watermark() == log.log_start_offset() || partition.replica.is_some() {
+        if log.high_watermark() == log.log_start_offset() {
             remove_snapshot(self.cx, self.replicas, id);
             self.load_log(id);
         } else if let Some(path) = snapshot_path(self.replicas, id) {
@@ -221,13 +278,14 @@ impl CoordinatorsMut<'_> {
 
     /// Emits a file operation whose completion goes to [`Self::on_snapshot_load_completion`].
     fn load_op(&mut self, id: PartitionId, op: impl FnOnce(Token) -> Op<MessageBatch>) {
-        let Some(hosted) = self.state.groups.hosted.get(&id) else { return };
-        let key = self.state.requests.insert(Pending::GroupLoad(hosted.instance(id)));
+        let Some(hosted) = self.state.loadable(id) else { return };
+        let pending = Pending::SnapshotLoad(hosted.instance);
+        let key = self.state.requests.insert(pending);
         self.cx.ops.push(op(TokenOwner::GroupTasks.token(key.slot)));
     }
 
     fn reading_snapshot(&mut self, id: PartitionId) -> Option<&mut ReadingSnapshot> {
-        self.state.groups.hosted.get_mut(&id)?.snapshots.reading.as_deref_mut()
+        self.state.loadable(id)?.snapshots.reading.as_deref_mut()
     }
 
     pub(super) fn on_snapshot_load_completion(
@@ -247,8 +305,10 @@ impl CoordinatorsMut<'_> {
 
     /// Replays the part of the log that the snapshot does not cover.
     fn load_log(&mut self, id: PartitionId) {
-        if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
+        if let Some(hosted) = self.state.loadable(id) {
             hosted.snapshots.reading = None;
+            // Only one of the two hosts the partition.
+            self.state.txns.load(self.cx, self.replicas, id);
             self.state.groups.load(self.cx, self.replicas, id);
         }
     }
@@ -278,15 +338,33 @@ impl CoordinatorsMut<'_> {
     }
 }
 
-/// Checks that a snapshot matches a prefix of this log. The error gives the reason if it does not.
-fn check_snapshot(log: &Log, now: WallMs, trailer: &Trailer) -> Result<(), SnapshotError> {
+/// Checks that a snapshot matches a prefix of the log below `end`. `epoch` is the one in its trailer.
+pub(super) fn check_snapshot(
+    partition: &Partition,
+    now: WallMs,
+    trailer: &Trailer,
+    epoch: Option<LeaderEpoch>,
+    end: Offset,
+) -> Result<(), SnapshotError> {
+    let log = &partition.log;
     if trailer.log_start != log.log_start_offset().0 {
         return Err(SnapshotError::OtherLogStart);
     }
 
-    let end = log.high_watermark().0;
-    if !(trailer.log_start..=trailer.until).contains(&trailer.from) || trailer.until > end {
+    if !(trailer.log_start..=trailer.until).contains(&trailer.from) || trailer.until > end.0 {
         return Err(SnapshotError::AheadOfLog);
+    }
+
+    // Only a single node's group coordinator writes no epoch, and it waits for a durable log instead.
+    if epoch.is_some() || partition.replica.is_some() {
+        if epoch.is_none() || epoch != log.epoch_of(Offset(trailer.until).plus(-1)) {
+            return Err(SnapshotError::OtherEpoch);
+        }
+
+        let from = Offset(trailer.from);
+        if from < log.superseding_end() && !log.has_deletions_from(from) {
+            return Err(SnapshotError::BehindCompaction);
+        }
     }
 
     let retention_ms = log.spec().config.delete_retention_ms;

@@ -1,4 +1,5 @@
-//! Writes snapshots of group coordinators while they keep serving requests.
+//! Writes snapshots of a single node's group coordinators while they keep serving requests. A node of a
+//! cluster uses `replica_snapshots.rs`.
 //!
 //! A snapshot starts when the log has grown by the size of the previous one. It is written to a
 //! temporary file in chunks. Once the appends that overlapped it have completed and are durable,
@@ -35,11 +36,11 @@ use crate::shard::coordinators::{CoordinatorsMut, Pending, Timer};
 use crate::shard::replicas::Replicas;
 
 /// The number of records in one chunk.
-const CHUNK_RECORDS: usize = 256;
+pub(super) const CHUNK_RECORDS: usize = 256;
 /// The interval at which a finished snapshot checks whether the log is durable.
 const DURABILITY_CHECK_MS: u64 = 1_000;
 /// The delay before another snapshot is attempted after a failure.
-const PAUSE_MS: u64 = 60_000;
+pub(super) const PAUSE_MS: u64 = 60_000;
 
 /// The snapshot state of one partition.
 #[derive(Debug, Default)]
@@ -139,6 +140,7 @@ impl CoordinatorsMut<'_> {
         let due_bytes = stored_bytes.max(self.cx.setup.storage.group_snapshot_bytes);
         let is_due = snapshots.tail_bytes >= due_bytes || (is_old && snapshots.tail_bytes > 0);
         let is_possible = hosted.coordinator.is_loaded()
+            && partition.replica.is_none()
             && retention_ms > 0
             && config.cleanup_compact
             && !partition.log.is_compacting()

@@ -24,6 +24,7 @@ use crate::shard::context::{
     AdminRequest, AdminResponse, Context, EndTransaction, OwnerRequest, OwnerResponse, PartitionId,
     Recipient, TokenOwner, TopicPartition,
 };
+use crate::shard::coordinators::group_snapshot::Snapshots;
 use crate::shard::coordinators::offsets_topic::{self, Entry};
 use crate::shard::coordinators::runtime::{Event, Hosted, Instance, StateMachine};
 use crate::shard::coordinators::{CoordinatorsMut, Pending, transactions_topic};
@@ -55,7 +56,7 @@ impl StateMachine for TxnCoordinator {
     const OWNER: TokenOwner = TokenOwner::Transactions;
     /// A transactional id has at most one append in flight.
     type Append = Arc<str>;
-    type Snapshots = ();
+    type Snapshots = Snapshots;
 
     fn replay_entry(&mut self, _: Now, entry: Entry<'_>) -> Result<(), WireError> {
         // The records of this topic are not transactional, so it has no markers.
@@ -262,7 +263,7 @@ impl CoordinatorsMut<'_> {
             && self.state.txns.hosted.contains_key(&id)
         {
             self.replenish_ids();
-            self.state.txns.load(self.cx, self.replicas, id);
+            self.begin_load(id);
         }
     }
 

@@ -269,7 +269,9 @@ impl Node {
             security: ListenerSecurity::PLAINTEXT,
         });
 
-        let defaults = setup::setup(self.world.shard_count(), self.boot_id, &settings, 4 << 20);
+        let snapshot_bytes = if self.terms.seed.is_multiple_of(2) { 4 << 20 } else { 1 << 10 };
+        let defaults =
+            setup::setup(self.world.shard_count(), self.boot_id, &settings, snapshot_bytes);
         let mut setup = Setup {
             node_id: id_of(self.index).0,
             cluster_id: self.preset_cluster_id.clone(),

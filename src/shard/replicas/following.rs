@@ -17,6 +17,7 @@
 //! The other replicas of a shard use a connection that all shards share (`following/shared.rs`),
 //! unless the shard needs its own (`following/demand.rs`).
 
+mod blocked_host;
 mod demand;
 mod exchange;
 pub(super) mod shared;
@@ -140,6 +141,8 @@ struct Fetcher {
     session: ClientSession,
     /// Whether the shared fetcher has this one's positions. It then waits for each next request.
     is_sharing: bool,
+    /// When the shared fetcher must have responded, on a node with several log directories.
+    shared_due_at: Mono,
     demand: Demand,
     slow_disks: SlowDisks,
 }
@@ -162,6 +165,8 @@ pub(crate) struct Followers {
     requests: Slab<FetcherId>,
     /// The number of appends in flight of each response for which its fetcher no longer waits.
     slow_responses: BTreeMap<Key, usize>,
+    /// The leaders whose shared fetcher has yet to respond to an abandoned request.
+    abandoned: BTreeSet<BrokerId>,
     /// An empty vector, kept for decoding responses.
     spare: Vec<ReplicaData>,
 }
@@ -173,6 +178,7 @@ impl Followers {
             by_partition: BTreeMap::new(),
             requests: Slab::new(REQUESTS_MAX),
             slow_responses: BTreeMap::new(),
+            abandoned: BTreeSet::new(),
             spare: Vec::new(),
         }
     }
@@ -383,6 +389,9 @@ impl Replicas {
         }
         if has_several_disks(cx) && !from.is_catching_up {
             self.followers.avoid_slow_disks(cx, &self.partitions, &mut self.deadlines, from);
+            if !self.followers.avoid_blocked_host(cx, network, &mut self.deadlines, from) {
+                return;
+            }
         }
 
         let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };
@@ -449,6 +458,8 @@ impl Replicas {
         fetcher.is_outdated = false;
         if !has_requested {
             self.deadlines.reset(&mut fetcher.wake_at, wake_at, Timer::Follow(from));
+        } else if fetcher.is_sharing && has_several_disks(cx) {
+            fetcher.watch_host(cx, &mut self.deadlines, from);
         }
     }
 
@@ -588,6 +599,11 @@ impl Replicas {
             return;
         }
         let from = FetcherId { leader: response.leader, is_catching_up: false };
+        if self.followers.abandoned.remove(&from.leader) {
+            shared::send(cx, from.leader, Call::Leave);
+            return self.follow(cx, network, from);
+        }
+
         let Some(fetcher) = self.followers.fetchers.get_mut(&from) else {
             debug_assert!(false, "{from:?} has ended without leaving the shared fetcher");
             return;

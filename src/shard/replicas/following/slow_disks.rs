@@ -89,9 +89,7 @@ impl Followers {
             check_at = cx.now.mono.plus_ms(SLOW_MS);
         }
 
-        if fetcher.wake_at.is_none_or(|wake_at| wake_at > check_at) {
-            deadlines.reset(&mut fetcher.wake_at, Some(check_at), Timer::Follow(from));
-        }
+        fetcher.wake_by(deadlines, from, check_at);
     }
 
     /// Counts a completed append. Returns false if its fetcher still waits for it.

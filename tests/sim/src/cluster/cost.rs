@@ -3,6 +3,7 @@
 use millrace::metrics::counters::Counters;
 use millrace::setup::{OffsetFileIntervals, Setup};
 use millrace::shard::Shard;
+use millrace_io::ShardId;
 use millrace_net::Request;
 use millrace_replication::{Image, Principal};
 use millrace_world::DiskStall;
@@ -123,6 +124,12 @@ impl MeasuredCluster {
         let until = self.0.now + ms * MS;
         let stall = DiskStall { dir: dir.into(), until, blocks_shards: false };
         self.0.nodes[node].world.stall_disk(stall);
+    }
+
+    /// Keeps a shard of a node from running for a time.
+    pub fn block_shard(&mut self, node: usize, shard: u16, ms: u64) {
+        let until = self.0.now + ms * MS;
+        self.0.nodes[node].world.stall_shard(ShardId(shard), until);
     }
 
     /// Lets time pass.

@@ -1,5 +1,6 @@
 //! The fetches and connections that replication needs on three nodes with 64 shards each.
 
+use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
@@ -29,11 +30,38 @@ fn start(partitions: i32) -> MeasuredCluster {
     cluster
 }
 
-/// Writes a record to each partition with `acks=all`. Each node accepts those that it leads.
-fn write(cluster: &mut MeasuredCluster, partitions: i32, value: &[u8]) {
+fn batch(value: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(0, None, Some(value), &[]);
-    let records = builder.build().expect("no codec");
+    builder.build().expect("no codec")
+}
+
+/// Creates partitions that the first node leads, with a record in each.
+fn create_on_first_node(cluster: &mut MeasuredCluster, partitions: i32) {
+    let assign =
+        |partition_index| CreatableReplicaAssignment { partition_index, broker_ids: vec![1, 2, 3] };
+    let topic = CreatableTopic {
+        name: TOPIC.to_owned(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: (0..partitions).map(assign).collect(),
+        configs: Vec::new(),
+    };
+    cluster.call(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }, 4);
+    cluster.pause(2_000);
+    write(cluster, partitions, b"line");
+}
+
+/// Writes a record on the first node, and returns the error code.
+fn produce_within(cluster: &mut MeasuredCluster, index: i32, acks: i16, timeout_ms: i32) -> i16 {
+    let request =
+        ProduceRequest { acks, timeout_ms, ..produce_request(TOPIC, index, batch(b"line")) };
+    cluster.call(&request, 9).responses[0].partition_responses[0].error_code
+}
+
+/// Writes a record to each partition with `acks=all`. Each node accepts those that it leads.
+fn write(cluster: &mut MeasuredCluster, partitions: i32, value: &[u8]) {
+    let records = batch(value);
     let mut request = produce_request(TOPIC, 0, records.clone());
     let data = |index| PartitionProduceData { index, records: Some(records.clone()) };
     request.topic_data[0].partition_data = (0..partitions).map(data).collect();
@@ -91,37 +119,14 @@ fn a_shard_has_its_own_connection_only_while_it_is_busy() {
 #[test]
 fn a_followers_frozen_disk_delays_no_partition_on_its_other_disk() {
     const PARTITIONS: i32 = 8;
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(0, None, Some(b"line"), &[]);
-    let records = builder.build().expect("no codec");
-    let produce = |cluster: &mut MeasuredCluster, index, acks| {
-        let request = ProduceRequest {
-            acks,
-            timeout_ms: 500,
-            ..produce_request(TOPIC, index, records.clone())
-        };
-        cluster.call(&request, 9).responses[0].partition_responses[0].error_code
-    };
+    let produce =
+        |cluster: &mut MeasuredCluster, index, acks| produce_within(cluster, index, acks, 500);
 
     // With few shards, one has partitions on both disks. With many, they only share a connection.
     for mut cluster in
         [MeasuredCluster::start(NODES, |turn| turn()), MeasuredCluster::start_large(NODES)]
     {
-        let assign = |partition_index| CreatableReplicaAssignment {
-            partition_index,
-            broker_ids: vec![1, 2, 3],
-        };
-        let topic = CreatableTopic {
-            name: TOPIC.to_owned(),
-            num_partitions: -1,
-            replication_factor: -1,
-            assignments: (0..PARTITIONS).map(assign).collect(),
-            configs: Vec::new(),
-        };
-        cluster.call(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }, 4);
-        cluster.pause(2_000);
-        write(&mut cluster, PARTITIONS, b"line");
-
+        create_on_first_node(&mut cluster, PARTITIONS);
         let dirs = cluster.call_node(1, &DescribeLogDirsRequest { topics: None }, 4).results;
         let [healthy, frozen] = [0, 1].map(|dir| &dirs[dir].topics[0].partitions);
         cluster.freeze_disk(1, &dirs[1].log_dir, 3_000);
@@ -137,5 +142,21 @@ fn a_followers_frozen_disk_delays_no_partition_on_its_other_disk() {
         for index in 0..PARTITIONS {
             assert_eq!(produce(&mut cluster, index, -1), 0);
         }
+    }
+}
+
+#[test]
+fn a_shard_fetches_by_itself_while_the_shard_with_the_shared_connection_is_blocked() {
+    let mut cluster = MeasuredCluster::start_large(NODES);
+    create_on_first_node(&mut cluster, 1);
+
+    // Shard 2 runs the connection to broker 1.
+    cluster.block_shard(1, 2, 3_000);
+    assert_eq!(produce_within(&mut cluster, 0, -1, 200), ErrorCode::RequestTimedOut.code());
+    assert_eq!(produce_within(&mut cluster, 0, -1, 1_200), 0);
+
+    for _ in 0..8 {
+        assert_eq!(produce_within(&mut cluster, 0, -1, 200), 0);
+        cluster.pause(2_000);
     }
 }

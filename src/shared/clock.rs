@@ -70,6 +70,14 @@ impl TimeSource {
     }
 }
 
+/// Whether there are other brokers with which to compare the clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OtherBrokers {
+    None,
+    AllFenced,
+    Running,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Evidence<'a> {
     system: i64,
@@ -121,6 +129,8 @@ struct State {
     reference: Option<i64>,
     /// The system clock's offset, and since when it has had that.
     steady: Option<(i64, Mono)>,
+    /// When all other brokers were last seen fenced.
+    alone_at: Option<Mono>,
     /// The offset of each other node, and when it was reported.
     peers: BTreeMap<BrokerId, (i64, Mono)>,
 }
@@ -149,7 +159,8 @@ impl Clocks {
     }
 
     /// Evaluates a reading of the system's clocks, and logs a change of the result.
-    pub(crate) fn evaluate(&self, now: Now, has_peers: bool) -> TimeSource {
+    pub(crate) fn evaluate(&self, now: Now, others: OtherBrokers) -> TimeSource {
+        let has_peers = others != OtherBrokers::None;
         let system = offset_ms(now);
         let mut state = self.lock();
         // A node that is cut off from its peers keeps their last times, because offsets do not age.
@@ -159,13 +170,19 @@ impl Clocks {
         state.steady.take_if(|(offset, _)| !agree(*offset, system));
         let (_, steady_since) = *state.steady.get_or_insert((system, now.mono));
 
+        // A running broker may never send its time, but one that is down has had no chance to.
+        let is_newly_alone =
+            others == OtherBrokers::AllFenced && state.alone_at.replace(now.mono).is_none();
+        let awaits_until =
+            state.alone_at.unwrap_or(steady_since).max(steady_since).plus_ms(SAMPLE_MS);
+
         let steady_ms = now.mono.since(steady_since) / 1_000_000;
         let peers: Vec<i64> = state.peers.values().map(|(offset, _)| *offset).collect();
         let source = decide(Evidence {
             system,
             reference: state.reference,
             peers: &peers,
-            awaits_peers: has_peers && steady_ms < SAMPLE_MS,
+            awaits_peers: has_peers && now.mono < awaits_until && steady_ms < STEP_WAIT_MS_MAX,
             steady_ms,
         });
 
@@ -180,6 +197,12 @@ impl Clocks {
         drop(state);
 
         log_change(previous, source);
+        if is_newly_alone && source == TimeSource::Unchecked {
+            info!(
+                target: target::CLUSTER,
+                "nothing expires by age until another node has confirmed this node's clock, or for an hour"
+            );
+        }
         source
     }
 
@@ -206,6 +229,24 @@ mod tests {
     use super::*;
 
     const DAY: i64 = 86_400_000;
+
+    #[test]
+    fn a_node_that_starts_first_waits_for_the_clock_of_another() {
+        let clocks = Clocks::default();
+        let at = |ms: i64, offset: i64| Now {
+            mono: Mono(0).plus_ms(ms.unsigned_abs()),
+            wall: millrace_io::WallMs(ms + offset),
+        };
+
+        assert_eq!(clocks.evaluate(at(0, DAY), OtherBrokers::AllFenced), Unchecked);
+        assert_eq!(clocks.evaluate(at(600_000, DAY), OtherBrokers::AllFenced), Unchecked);
+        assert_eq!(clocks.evaluate(at(601_000, DAY), OtherBrokers::Running), Unchecked);
+        clocks.record_peer(BrokerId(2), at(602_000, 0));
+        assert_eq!(
+            clocks.evaluate(at(9_000_000, DAY), OtherBrokers::Running),
+            Doubted { ahead_ms: DAY }
+        );
+    }
 
     #[test]
     fn the_majority_decides_and_the_reference_breaks_a_tie() {

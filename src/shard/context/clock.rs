@@ -4,7 +4,7 @@ use millrace_io::{Mono, Now, ShardId, WallMs};
 use millrace_replication::BrokerId;
 
 use crate::shard::context::{Context, Phase};
-use crate::shared::clock::{TimeSource, offset_ms};
+use crate::shared::clock::{OtherBrokers, TimeSource, offset_ms};
 
 /// A shard evaluates the clocks again after this many milliseconds, or after a step of that size.
 const REFRESH_MS: u64 = 1_000;
@@ -41,8 +41,13 @@ impl Context {
             return false;
         }
 
-        let has_peers = self.image.brokers().any(|broker| broker.id.0 != self.setup.node_id);
-        let source = self.setup.shared.limits.clocks.evaluate(system, has_peers);
+        let brokers = self.image.brokers().filter(|broker| broker.id.0 != self.setup.node_id);
+        let others = match brokers.map(|broker| broker.fenced).min() {
+            None => OtherBrokers::None,
+            Some(true) => OtherBrokers::AllFenced,
+            Some(false) => OtherBrokers::Running,
+        };
+        let source = self.setup.shared.limits.clocks.evaluate(system, others);
         if self.id == ShardId(0) {
             self.counters.clock_skewed.set(source.problem().is_some().into());
         }

@@ -62,12 +62,13 @@ impl Partition {
         );
     }
 
-    pub(super) fn log_shortening(&self, bytes: u64) {
+    pub(super) fn log_shortening(&self, bytes: u64, below_offset: i64) {
         info!(
             target: target::STORAGE,
             partition = self.name(),
             event = "replica_shortened",
             bytes,
+            below_offset,
             "deleted records because the disk has reached millrace.retention.disk.percent, but \
              only from this replica"
         );

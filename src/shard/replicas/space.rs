@@ -18,7 +18,9 @@ use std::sync::Arc;
 use millrace_engine::{DeletedRecords, DeletionCause, DiskUsage, Offset, SpaceLevel};
 use millrace_io::deadlines::earliest;
 use millrace_io::{Mono, ShardId};
-use millrace_net::messages::api_versions::{DiskDeletion, DiskReport, DiskShortage};
+use millrace_net::messages::api_versions::{
+    ApiVersionsRequest, DiskDeletion, DiskReport, DiskShortage,
+};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_replication::report::Condition;
@@ -229,7 +231,13 @@ impl Replicas {
     ) {
         match event {
             PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Disks(broker), broker),
-            PeerEvent::Ready | PeerEvent::Response(..) => self.space.report(cx, network),
+            PeerEvent::Ready => self.space.report(cx, network),
+            PeerEvent::Response(sent, frame) => {
+                if let Some(response) = sent.response::<ApiVersionsRequest>(frame) {
+                    self.space.peers.on_response(broker, &response);
+                }
+                self.space.report(cx, network);
+            }
             PeerEvent::Lost => {}
         }
     }
@@ -344,7 +352,7 @@ impl Replicas {
         let bytes = partition.log.shorten(cx.now, end, &mut cx.ops);
         if bytes > 0 {
             cx.counters.retention_disk_deleted_bytes.add(bytes);
-            partition.log_shortening(bytes);
+            partition.log_shortening(bytes, end.0);
         }
     }
 

@@ -8,18 +8,17 @@
 //! | It is complete, and most replicas lack room | Delete |
 //! | It is complete, half lack room, and the others are down and had no larger disks | Delete |
 //! | The shortage is small or brief | Wait |
-//! | Most replicas would be shortened | Wait |
-//! | It leads | Hand over |
+//! | It leads, or most replicas would be shortened | Hand over |
 //! | Its leader is complete | Shorten |
 //! | Otherwise | Wait |
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
+pub(super) enum Remedy {
     /// The partition's start moves, on all replicas.
     Delete,
     /// Only this replica deletes the segment.
     Shorten,
-    /// The replica gives up its leadership, so that it can be shortened.
+    /// The replica keeps the segment, and leaves the leadership to others.
     HandOver,
     Wait,
 }
@@ -68,7 +67,8 @@ pub(super) fn decide(evidence: Evidence<'_>) -> Remedy {
         Role::Inactive => Remedy::Wait,
         // The oldest segment of a shortened replica lies in the middle of the other logs.
         _ if is_agreed && !is_shortened => Remedy::Delete,
-        _ if !is_short_alone || !is_minority => Remedy::Wait,
+        _ if !is_short_alone => Remedy::Wait,
+        _ if !is_minority => Remedy::HandOver,
         Role::Leader => Remedy::HandOver,
         Role::Follower { has_complete_leader: true } => Remedy::Shorten,
         Role::Follower { has_complete_leader: false } => Remedy::Wait,
@@ -96,7 +96,7 @@ mod tests {
             (Evidence { peers: &[Lacking, Enough], ..ALONE }, Remedy::Delete),
             (Evidence { peers: &[DownAndNoLarger], ..ALONE }, Remedy::Delete),
             (Evidence { is_short_alone: false, ..ALONE }, Remedy::Wait),
-            (Evidence { shortened_peers: 1, ..ALONE }, Remedy::Wait),
+            (Evidence { shortened_peers: 1, ..ALONE }, Remedy::HandOver),
             (Evidence { role: Role::Leader, ..ALONE }, Remedy::HandOver),
             (ALONE, Remedy::Shorten),
             (Evidence { peers: &[Enough], ..ALONE }, Remedy::Shorten),

@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use millrace_engine::Offset;
 use millrace_io::Mono;
 use millrace_net::messages::api_versions::{
-    ApiVersionsRequest, DiskDeletion, DiskReport, DiskShortage, ShortenedReplica,
+    ApiVersionsRequest, ApiVersionsResponse, DiskDeletion, DiskReport, DiskShortage,
+    ShortenedReplica,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::image::Partition;
 
 use super::decision::PeerRoom;
+use super::room::Room;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::network::{Channel, Network, greeting};
 
@@ -33,6 +35,8 @@ struct Received {
 
 #[derive(Debug, Default)]
 struct Recipient {
+    /// Whether it is Apache Kafka or an earlier version, which send no reports.
+    is_legacy: bool,
     sent_disks: Vec<DiskShortage>,
     /// When the next report with the shortened replicas is due.
     complete_at: Mono,
@@ -65,18 +69,36 @@ impl Peers {
         std::mem::replace(&mut received.disks, report.disks) != received.disks
     }
 
-    /// Returns whether a broker's replica still lacks room after `freed` bytes are gone. `capacity`
-    /// is that of the local disk.
+    /// Handles the response to a report. Every version that knows reports also sends its time.
+    pub(super) fn on_response(&mut self, broker: BrokerId, response: &ApiVersionsResponse) {
+        let Some(recipient) = self.recipients.get_mut(&broker) else { return };
+        recipient.is_legacy = response.error_code == 0 && response.clock_ms == 0;
+        if recipient.is_legacy {
+            self.received.remove(&broker);
+        }
+    }
+
+    /// Returns whether a broker's replica still lacks room after `freed` bytes are gone.
     pub(super) fn room(
         &self,
         cx: &Context,
         partition: &Partition,
         broker: BrokerId,
         freed: u64,
-        capacity: u64,
+        local: Room,
     ) -> PeerRoom {
+        let is_down = cx.image.broker(broker).is_none_or(|broker| broker.fenced);
         let Some(Received { at, disks, .. }) = self.received.get(&broker) else {
-            return PeerRoom::Enough;
+            // A broker that cannot report is taken to have an equal disk without other files.
+            let is_legacy =
+                self.recipients.get(&broker).is_some_and(|recipient| recipient.is_legacy);
+            return if local.is_dedicated && is_down {
+                PeerRoom::DownAndNoLarger
+            } else if local.is_dedicated && is_legacy {
+                PeerRoom::Lacking
+            } else {
+                PeerRoom::Enough
+            };
         };
         // The metadata may not name the directory of a broker that has only one.
         let directory = partition.directory(broker);
@@ -87,10 +109,9 @@ impl Peers {
         };
 
         let unsigned = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
-        let is_down = cx.image.broker(broker).is_none_or(|broker| broker.fenced);
         if at.plus_ms(VALID_MS) > cx.now.mono && unsigned(disk.lacking_bytes) > freed {
             PeerRoom::Lacking
-        } else if is_down && unsigned(disk.capacity_bytes) / 10 * 9 <= capacity {
+        } else if is_down && unsigned(disk.capacity_bytes) / 10 * 9 <= local.capacity {
             PeerRoom::DownAndNoLarger
         } else {
             PeerRoom::Enough

@@ -7,6 +7,7 @@
 //! Some records stay whatever the disk lacks:
 //!
 //! - The newest segment of each log, and a small share of the disk for each topic.
+//! - The topics that are smaller than the tiered records that cannot be uploaded.
 //! - While topics that can free nothing do most of the writing, all topics that are smaller than
 //!   those together. Their records would only postpone a full disk.
 
@@ -38,7 +39,12 @@ pub(super) struct Choice {
 }
 
 /// Returns the segments that free `bytes`, or as much as is allowed, in the order of preference.
-pub(super) fn plan(logs: &Logs, mut bytes: u64, capacity: u64) -> Vec<Choice> {
+pub(super) fn plan(
+    logs: &Logs,
+    mut bytes: u64,
+    capacity: u64,
+    mut tiered_bytes: u64,
+) -> Vec<Choice> {
     let mut topics = topics(logs);
     let guaranteed_bytes =
         capacity / (GUARANTEED_PARTS * topics.len() as u64).max(TOPIC_GUARANTEED_PARTS);
@@ -66,6 +72,7 @@ pub(super) fn plan(logs: &Logs, mut bytes: u64, capacity: u64) -> Vec<Choice> {
                 continue;
             };
             let is_spared = topic.bytes - oldest.bytes < guaranteed_bytes
+                || topic.bytes < tiered_bytes
                 || stuck.recent_ppm > MILLION / 2 && topic.bytes < stuck.bytes;
             if eviction == Eviction::Delete && is_spared {
                 continue;
@@ -75,6 +82,9 @@ pub(super) fn plan(logs: &Logs, mut bytes: u64, capacity: u64) -> Vec<Choice> {
             choices.push(Choice { partition, end, bytes: oldest.bytes, eviction });
             bytes = bytes.saturating_sub(oldest.bytes);
             topic.bytes -= oldest.bytes;
+            if eviction == Eviction::Offload {
+                tiered_bytes = tiered_bytes.saturating_sub(oldest.bytes);
+            }
             heaviest.push((topic.weight(), id));
         }
     }
@@ -181,7 +191,7 @@ mod tests {
 
     /// Returns how many segments each log loses.
     fn losses(logs: &Logs, bytes: u64) -> Vec<i64> {
-        let choices = plan(logs, bytes, 10_000);
+        let choices = plan(logs, bytes, 10_000, 0);
         let ends: BTreeMap<_, _> =
             choices.iter().map(|choice| (choice.partition, choice.end)).collect();
         logs.iter().map(|(id, _)| ends.get(id).map_or(0, |end| end.0)).collect()
@@ -212,7 +222,7 @@ mod tests {
     fn the_newest_segment_and_a_share_of_the_disk_stay() {
         let logs = vec![log(1, 0, 0..9, DELETE), log(1, 1, [0], DELETE)];
         assert_eq!(losses(&logs, u64::MAX), [8, 0]);
-        assert_eq!(plan(&logs, u64::MAX, 70_000).len(), 3);
+        assert_eq!(plan(&logs, u64::MAX, 70_000, 0).len(), 3);
     }
 
     #[test]
@@ -220,6 +230,10 @@ mod tests {
         let with_times = |times| vec![log(1, 0, 100..160, None), log(2, 0, times, DELETE)];
         assert_eq!(losses(&with_times(0..10), 300), [0, 0]);
         assert_eq!(losses(&with_times(200..210), 300), [0, 3]);
+        assert!(
+            plan(&with_times(200..210), 300, 10_000, 6_000).is_empty(),
+            "the large topic is tiered"
+        );
     }
 
     #[test]

@@ -191,7 +191,8 @@ impl Rounds {
 
         let wanted = self.limiter.limit(now, self.room, budget.written_bytes(), usage.level);
         let bytes = wanted.min(self.surveyed_bytes);
-        let choices = policy::plan(&survey.logs, bytes, self.room.capacity);
+        let choices =
+            policy::plan(&survey.logs, bytes, self.room.capacity, survey.totals.tiered_bytes);
         let yielding_before = self.yielding.len();
         let outcome = self.free(cx, peers, &choices);
 
@@ -276,7 +277,7 @@ impl Rounds {
         };
         let others =
             || metadata.replicas.iter().filter(|broker| **broker != own_id && counts(broker));
-        let room = |broker: &BrokerId| peers.room(cx, metadata, *broker, freed, self.room.capacity);
+        let room = |broker: &BrokerId| peers.room(cx, metadata, *broker, freed, self.room);
         let is_urgent = self.room.excess() >= self.room.reserve / 2;
 
         decide(Evidence {

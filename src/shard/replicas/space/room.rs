@@ -14,16 +14,19 @@ pub(super) struct Room {
     pub(super) capacity: u64,
     /// The part of the capacity that should stay free.
     pub(super) reserve: u64,
+    /// Whether other files take at most a fifth of the disk.
+    pub(super) is_dedicated: bool,
 }
 
 impl Room {
     pub(super) fn new(usage: DiskUsage, stored: u64) -> Self {
         if usage.total_bytes == 0 {
-            return Self { stored, capacity: u64::MAX, reserve: 0 };
+            return Self { stored, capacity: u64::MAX, ..Self::default() };
         }
 
         let capacity = stored.saturating_add(usage.free_bytes);
-        Self { stored, capacity, reserve: usage.reserve_bytes(capacity) }
+        let is_dedicated = capacity >= usage.total_bytes / 5 * 4;
+        Self { stored, capacity, reserve: usage.reserve_bytes(capacity), is_dedicated }
     }
 
     /// Returns the room for a replica that moves here, to which tiered copies give way.
@@ -123,7 +126,7 @@ mod tests {
     fn limiter(level: SpaceLevel) -> impl FnMut(u64, u64, u64, u64) -> u64 {
         let mut limiter = Limiter::default();
         move |seconds, stored, free, written| {
-            let room = Room { stored, capacity: stored + free, reserve: 400 };
+            let room = Room { stored, capacity: stored + free, reserve: 400, is_dedicated: true };
             limiter.limit(Mono(0).plus_ms(seconds * 1_000), room, written, level)
         }
     }

@@ -275,6 +275,11 @@ impl Run {
         if is_down {
             self.take_down(troubled)?;
         }
+        if is_down && replicas == 2 {
+            // The survivor forgets what the other disk has reported.
+            self.cluster.nodes[next(troubled)].stop();
+            self.idle(30)?;
+        }
 
         let before: Vec<_> = partitions(&self.cluster).cloned().collect();
         self.retries = 0;

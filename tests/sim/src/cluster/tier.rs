@@ -229,6 +229,11 @@ impl Run {
         Ok(())
     }
 
+    /// Returns the time of a node's wall clock.
+    pub fn clock_ms(&self, node: usize) -> i64 {
+        self.cluster.nodes[node].world.now().wall.0
+    }
+
     /// Moves a node's wall clock forward.
     pub fn advance_clock(&mut self, node: usize, ms: i64) {
         self.cluster.nodes[node].world.jump_wall(ms);

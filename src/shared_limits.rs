@@ -1,6 +1,7 @@
 //! The limits that the shards of a node use together, so that one shard can use all of a limit.
 
 mod in_flight;
+mod incoming;
 mod share_sessions;
 
 use millrace_io::budget::Budget;
@@ -8,6 +9,7 @@ use millrace_io::rate::RateLimiter;
 use millrace_net::quota::SharedRates;
 
 pub(crate) use self::in_flight::{InFlightLimit, InFlightPool};
+use self::incoming::IncomingReplicas;
 pub(crate) use self::share_sessions::{SessionStripes, ShareSessions};
 use crate::shared::clock::Clocks;
 
@@ -19,6 +21,8 @@ const BURST_MS: u32 = 100;
 pub struct SharedLimits {
     /// The time by which limits on age are applied.
     pub(crate) clocks: Clocks,
+    /// The disk space that moves from other brokers still need.
+    pub(crate) incoming: IncomingReplicas,
     /// The key maps of running compactions. The shards set its size as they read the settings.
     pub(crate) key_maps: Budget,
     /// The slots of consumers' fetch sessions. The shards set its size as they start.
@@ -43,6 +47,7 @@ impl Default for SharedLimits {
     fn default() -> Self {
         Self {
             clocks: Clocks::default(),
+            incoming: IncomingReplicas::default(),
             key_maps: Budget::new(0),
             session_slots: Budget::new(0),
             share_sessions: SessionStripes::default(),

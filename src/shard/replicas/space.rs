@@ -35,6 +35,7 @@ use crate::logging::target;
 use crate::shard::context::{Context, Message, PartitionId};
 use crate::shard::network::{Channel, Network, PeerEvent};
 use crate::shard::replicas::integrity::rebuild::Mismatch;
+use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::{Partition, ReplicaEvent, ReplicaMessage, Replicas, Timer};
 
 /// The logs on a disk that stays low on space are visited this often, in milliseconds.
@@ -153,16 +154,40 @@ impl Partition {
     }
 
     /// Whether the replica is being added to a disk on which it would displace records or stop producers.
+    /// Otherwise the room that it needs is reserved.
     #[cold]
     pub(super) fn awaits_room(&self, cx: &Context) -> bool {
         let own_id = BrokerId(cx.setup.node_id);
         let is_being_added = cx.partition_metadata(self.id).is_some_and(|metadata| {
             metadata.adding_replicas.contains(&own_id) && !metadata.isr.contains(&own_id)
         });
-        is_being_added
-            && !is_internal_topic(&self.topic)
-            && (self.log.disk_usage().level != SpaceLevel::Ample
-                || room_for_moves(cx, self.log_dir) == 0)
+        if !is_being_added || is_internal_topic(&self.topic) || cx.disk_budgets.is_empty() {
+            return false;
+        }
+        let room = room_for_moves(cx, self.log_dir);
+        if room == 0 || self.log.disk_usage().level != SpaceLevel::Ample {
+            return true;
+        }
+
+        // The first fetch shows how many records there are, and how large they are.
+        let role = self.replica.as_ref().map(|replica| &replica.role);
+        let Some(Role::Following { high_watermark, .. }) = role else { return false };
+        let records = high_watermark.saturating_sub(self.log.log_end_offset().0).max(0);
+        let bytes = self.estimate_bytes(records.unsigned_abs());
+        let disk = first_dir_on_disk(cx, self.log_dir);
+        bytes > 0
+            && !cx.setup.shared.limits.incoming.reserve(cx.now.mono, self.id, disk, bytes, room)
+    }
+
+    /// Estimates the size of so many records from those that the log has.
+    fn estimate_bytes(&self, records: u64) -> u64 {
+        if !self.is_open() {
+            return 0;
+        }
+
+        let log = &self.log;
+        let local_records = log.log_end_offset().0.abs_diff(log.local_start_offset().0);
+        log.retained_bytes().div_ceil(local_records.max(1)).saturating_mul(records)
     }
 
     fn is_leading(&self) -> bool {

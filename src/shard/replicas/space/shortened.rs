@@ -39,14 +39,12 @@ impl ShortenedLog {
             return Self { bytes, missing_bytes: 0, source: None };
         };
 
-        let start = log.log_start_offset().0;
-        let record_bytes = bytes.div_ceil(log.log_end_offset().0.abs_diff(start).max(1));
-        let missing_records = start.abs_diff(log.partition_start_offset().0);
+        let missing_records = log.log_start_offset().0.abs_diff(log.partition_start_offset().0);
         let is_dispensable =
             metadata.isr.len() == metadata.replicas.len() && metadata.isr.len() > replica.min_isr;
         Self {
             bytes,
-            missing_bytes: record_bytes.saturating_mul(missing_records),
+            missing_bytes: partition.estimate_bytes(missing_records),
             source: is_dispensable.then_some(metadata.leader),
         }
     }

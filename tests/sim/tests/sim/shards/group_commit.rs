@@ -111,7 +111,8 @@ fn a_shutdown_keeps_only_the_write_ahead_log_that_a_log_of_any_shard_still_needs
     produce_to_all(&mut machine, &mut link, 3);
 
     let directories = TWO_DISKS.iter().map(|dir| format!("{dir}/{TOPIC}-5"));
-    for directory in directories {
+    // The segment and its two indexes are synced in any order.
+    for directory in directories.flat_map(|directory| std::iter::repeat_n(directory, 3)) {
         machine.world.fail_once(FailingOp::Sync, directory);
     }
     // The slow disks let the shards finish in any order.

@@ -210,6 +210,9 @@ impl CoordinatorsMut<'_> {
     /// could appear valid again once the log has grown. Nothing is replayed if this shard no longer
     /// has the partition or its coordinator.
     fn ignore_snapshot(&mut self, id: PartitionId, reason: &SnapshotError) {
+        // Requests may be waiting for the load in the coordinator that is replaced.
+        self.resign_transactions(id);
+
         let mut kind = "group";
         if let Some(hosted) = self.state.groups.hosted.get_mut(&id) {
             self.cx.counters.group_snapshots_ignored.add(1);

@@ -131,7 +131,8 @@ impl Log {
         ops: &mut Vec<Op<M>>,
     ) {
         let is_current = self.is_running() && !lookup.is_stale;
-        let Some(index) = self.segments.position(lookup.base).filter(|_| is_current) else {
+        let index = if is_current { self.segments.position(lookup.base) } else { None };
+        let Some(index) = index else {
             self.release_requester(&lookup);
             return self.drive_jobs(ops);
         };

@@ -85,9 +85,12 @@ impl LatestRecords {
                 }
             }
             Entry::End { producer_id, is_committed } => {
-                let ended = self.open.remove(&producer_id).filter(|_| is_committed);
-                for (key, version) in ended.into_iter().flat_map(|ended| ended.records) {
-                    self.commit(&key, version);
+                if let Some(ended) = self.open.remove(&producer_id)
+                    && is_committed
+                {
+                    for (key, version) in ended.records {
+                        self.commit(&key, version);
+                    }
                 }
             }
         }

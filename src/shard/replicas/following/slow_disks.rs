@@ -71,8 +71,11 @@ impl Followers {
         let Some(fetcher) = self.fetchers.get_mut(&from) else { return };
         let slow = &mut fetcher.slow_disks;
         slow.resume_completed(partitions);
+        if fetcher.appending == 0 {
+            return;
+        }
 
-        let Some((key, slow_at)) = slow.response.filter(|_| fetcher.appending > 0) else { return };
+        let Some((key, slow_at)) = slow.response else { return };
         let mut check_at = slow_at;
         if slow_at <= cx.now.mono {
             let followed = || fetcher.partitions.keys().filter_map(|id| partitions.get(*id));

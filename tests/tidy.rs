@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The top-level directories from the lowest to the highest. `.` is the broker, in `src`.
+/// The top-level directories from the lowest to the highest. `.` is the program, in `src`.
 const LAYERS: &[&str] = &[
     "io",
     "net",
@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "bench-harness",
     "tuning",
     "cli",
+    "broker",
     ".",
     "deploy",
     "tests",
@@ -122,10 +123,19 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     (
         ".",
         &[
+            "millrace-broker",
+            "millrace-cli",
+            "millrace-replication",
+            "millrace-text",
+            "millrace-uring",
+        ],
+    ),
+    (
+        "broker",
+        &[
             "millrace-authorizer",
             "millrace-balance",
             "millrace-checks",
-            "millrace-cli",
             "millrace-client",
             "millrace-coordinator",
             "millrace-engine",
@@ -174,12 +184,12 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
-    ("deploy", &["millrace", "millrace-cli"]),
+    ("deploy", &["millrace-cli"]),
     ("tuning", &["millrace-io", "millrace-load", "millrace-net", "millrace-uring"]),
     (
         "tests/fuzz",
         &[
-            "millrace",
+            "millrace-broker",
             "millrace-codegen",
             "millrace-engine",
             "millrace-io",
@@ -195,8 +205,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     (
         "tests/sim",
         &[
-            "millrace",
             "millrace-authorizer",
+            "millrace-broker",
             "millrace-cli",
             "millrace-codegen",
             "millrace-coordinator",
@@ -497,7 +507,7 @@ fn paths(text: &str) -> Vec<String> {
 
 #[test]
 fn shard_components_import_only_the_components_below_them() {
-    let directory = root().join("src/shard");
+    let directory = root().join("broker/src/shard");
     let files = rust_files(&directory);
     assert!(files.len() > 100, "the shard's files were not found");
 
@@ -531,7 +541,7 @@ fn shard_components_import_only_the_components_below_them() {
 #[test]
 fn shard_components_keep_their_fields_private() {
     for (component, _) in &COMPONENTS[1..] {
-        let text = read(&root().join(format!("src/shard/{component}.rs")));
+        let text = read(&root().join(format!("broker/src/shard/{component}.rs")));
         let name = component[..1].to_uppercase() + &component[1..];
         let (_, rest) = text.split_once(&format!("struct {name} {{")).expect(component);
         let (fields, _) = rest.split_once("\n}").expect(component);

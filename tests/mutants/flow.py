@@ -2,7 +2,7 @@
 
 from mutant import Mutant
 
-NETWORK, FOLLOWING = "src/shard/network", "src/shard/replicas/following.rs"
+NETWORK, FOLLOWING = "broker/src/shard/network", "broker/src/shard/replicas/following.rs"
 
 MUTANTS = [
     Mutant("backlog-in-bytes", "only memory limits a leader's backlog", f"{NETWORK}/receiving.rs",
@@ -15,7 +15,7 @@ MUTANTS = [
            test=("broker", "slow_senders_reserve")),
     Mutant("fixed-fetch-size", "fetches do not grow with the round trip", f"{NETWORK}/fetch_size.rs",
            "if self.round_trip_ns <", "if @ || self.round_trip_ns <",
-           test=("millrace", "responses_last_many_round_trips")),
+           test=("millrace_broker", "responses_last_many_round_trips")),
     Mutant("unpaced", "responses to a distant peer start with a burst", "engine/uring/src/sys/socket.rs",
            "round_trip_us >= DISTANT_US", "!@ && round_trip_us >= DISTANT_US",
            test=("broker", "distant_client_is_paced")),

@@ -7,7 +7,7 @@
 
 // The broker keeps this module private, and it imports nothing from there.
 #[expect(dead_code, reason = "the target only counts the data points")]
-#[path = "../../../src/telemetry/otlp.rs"]
+#[path = "../../../broker/src/telemetry/otlp.rs"]
 mod otlp;
 mod seeds;
 mod targets;

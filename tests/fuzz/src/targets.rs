@@ -6,7 +6,7 @@ pub(crate) mod tier;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use millrace::decoders;
+use millrace_broker::decoders;
 use millrace_engine::crc::crc32c;
 use millrace_engine::{BatchIter, Codec, OpenBatch, checkpoint_file, partition_metadata};
 use millrace_net::fetch_request::FetchRequestView;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use millrace::health::space_interval_ms;
-use millrace::shard::{DiskSpace, MessageBatch, Shard};
+use millrace_broker::health::space_interval_ms;
+use millrace_broker::shard::{DiskSpace, MessageBatch, Shard};
 use millrace_engine::{DiskBudget, SpaceLevel};
 use millrace_world::World;
 

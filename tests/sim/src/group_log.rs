@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use millrace::shard::GroupState;
+use millrace_broker::shard::GroupState;
 use millrace_coordinator::{
     ConsumerRecord, GroupConfig, GroupCoordinator, GroupRecord, SnapshotWalk,
 };

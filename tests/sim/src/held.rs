@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use millrace::shard::Shard;
+use millrace_broker::shard::Shard;
 use millrace_engine::BatchIter;
 use millrace_io::ShardId;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use millrace::descriptors::Descriptors;
-use millrace::metrics::counters::Counters;
-use millrace::metrics::report::ReportKind;
-use millrace::setup::{LogDir, Setup};
-use millrace::shard::{DiskSpace, MessageBatch, Shard};
+use millrace_broker::descriptors::Descriptors;
+use millrace_broker::metrics::counters::Counters;
+use millrace_broker::metrics::report::ReportKind;
+use millrace_broker::setup::{LogDir, Setup};
+use millrace_broker::shard::{DiskSpace, MessageBatch, Shard};
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_net::messages::api_versions::FindingReport;
 use millrace_world::{Next, Rng, World, WorldConfig};

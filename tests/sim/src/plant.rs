@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use millrace::shard::{Shard, TokenOwner};
+use millrace_broker::shard::{Shard, TokenOwner};
 use millrace_engine::batch::{ATTRIBUTES_AT, CRC_AT};
 use millrace_engine::crc::crc32c;
 use millrace_engine::{BatchIter, TxnOutcome, end_txn_of};

@@ -13,7 +13,7 @@ pub mod zones;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace::setup::Setup;
+use millrace_broker::setup::Setup;
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,

@@ -1,8 +1,8 @@
 //! A cluster without faults, on which a test measures the work that requests cause in the shards.
 
-use millrace::metrics::counters::Counters;
-use millrace::setup::{OffsetFileIntervals, Setup};
-use millrace::shard::Shard;
+use millrace_broker::metrics::counters::Counters;
+use millrace_broker::setup::{OffsetFileIntervals, Setup};
+use millrace_broker::shard::Shard;
 use millrace_io::ShardId;
 use millrace_net::Request;
 use millrace_replication::{Image, Principal};

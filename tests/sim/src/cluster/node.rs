@@ -6,11 +6,11 @@ mod naming;
 use std::path::Path;
 use std::sync::Arc;
 
-use millrace::config::membership::StaticVoter;
-use millrace::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
-use millrace::descriptors::Descriptors;
-use millrace::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup, StorageConfig};
-use millrace::shard::{DiskSpace, MessageBatch, Shard};
+use millrace_broker::config::membership::StaticVoter;
+use millrace_broker::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
+use millrace_broker::descriptors::Descriptors;
+use millrace_broker::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup, StorageConfig};
+use millrace_broker::shard::{DiskSpace, MessageBatch, Shard};
 use millrace_engine::Log;
 use millrace_io::budget::Budget;
 use millrace_io::{Completion, Mono, Op, ShardId};
@@ -609,7 +609,7 @@ impl Node {
 
     pub(super) fn counters(
         &self,
-    ) -> impl Iterator<Item = Arc<millrace::metrics::counters::Counters>> {
+    ) -> impl Iterator<Item = Arc<millrace_broker::metrics::counters::Counters>> {
         self.shards.iter().map(Shard::counters)
     }
 

@@ -1,6 +1,6 @@
 //! Presents the cluster's machines to the transactional producers and the share group.
 
-use millrace::shard::MessageBatch;
+use millrace_broker::shard::MessageBatch;
 use millrace_io::ListenerId;
 use millrace_replication::Image;
 use millrace_world::World;

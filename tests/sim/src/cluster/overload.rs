@@ -6,8 +6,8 @@
 
 mod clients;
 
-use millrace::memory::Memory;
-use millrace::metrics::backpressure::Resource;
+use millrace_broker::memory::Memory;
+use millrace_broker::metrics::backpressure::Resource;
 use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use millrace_world::Rng;
 

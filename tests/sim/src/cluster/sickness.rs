@@ -7,7 +7,7 @@
 //! - Producers then get acknowledgements, and no healthy broker is fenced.
 //! - While shard 0 runs, the node keeps the partition of which it has the only replica.
 
-use millrace::setup::Setup;
+use millrace_broker::setup::Setup;
 use millrace_io::ShardId;
 use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use millrace::health::{Sample, StallDetector, StallTimeout, Stalls};
-use millrace::setup::Setup;
-use millrace::shard::{MessageBatch, Shard};
+use millrace_broker::health::{Sample, StallDetector, StallTimeout, Stalls};
+use millrace_broker::setup::Setup;
+use millrace_broker::shard::{MessageBatch, Shard};
 use millrace_io::{Mono, ShardId};
 use millrace_world::World;
 

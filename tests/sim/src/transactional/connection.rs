@@ -2,7 +2,7 @@
 //! relevant leader, with pauses in between.
 
 use bytes::Bytes;
-use millrace::shard::MessageBatch;
+use millrace_broker::shard::MessageBatch;
 use millrace_net::Request;
 use millrace_world::{Rng, World};
 

@@ -1,6 +1,6 @@
 //! Tests the disks and shards of a single node's partitions, and crashes while their owners change.
 
-use millrace::shard::DiskSpace;
+use millrace_broker::shard::DiskSpace;
 use millrace_engine::ShardCheckpoint;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::machine::Machine;

@@ -1,8 +1,8 @@
 //! Settings that name fewer controllers than a node's cluster has.
 
-use millrace::config::ControllerQuorum;
-use millrace::config::membership::{NamedController, StaticVoter};
-use millrace::setup::{METADATA_DIRECTORY, Setup};
+use millrace_broker::config::ControllerQuorum;
+use millrace_broker::config::membership::{NamedController, StaticVoter};
+use millrace_broker::setup::{METADATA_DIRECTORY, Setup};
 use millrace_io::WallMs;
 use millrace_quorum::snapshot;
 use millrace_replication::control::{Voter, kraft_version, kraft_voters};

@@ -3,7 +3,7 @@
 //! The invariant is that one node's trouble deletes nothing elsewhere ([`Guard`]). The opposite must
 //! hold too: equal disks are trimmed without a refused write, and old records expire.
 
-use millrace::metrics::counters::{Counter, Counters};
+use millrace_broker::metrics::counters::{Counter, Counters};
 use millrace_engine::{BatchBuilder, BatchSpec, Log, Offset};
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_partition_reassignments::{

@@ -135,7 +135,7 @@ fn table(out: &mut String, title: &str, families: &[Family]) {
 
 #[test]
 fn metrics_md_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/METRICS.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/METRICS.md");
     let expected = metrics_md();
     #[expect(clippy::disallowed_methods, reason = "the test regenerates its file on request")]
     if std::env::var("BLESS").is_ok() {

@@ -374,7 +374,7 @@ mod tests {
     use super::*;
     use crate::config::Statics;
 
-    const KEYSTORE: &str = include_str!("../../net/tls/testdata/all.pem");
+    const KEYSTORE: &str = include_str!("../../../net/tls/testdata/all.pem");
 
     fn resolve(
         settings: &[(&'static str, &'static str)],

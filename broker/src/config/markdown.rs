@@ -10,7 +10,7 @@ const HEAD: &str = "# Configuration
 
 Start with the [settings that matter most](guide/production.md#checklist).
 
-This file is generated from the tables in `src/config/tables/`, and a test fails if it is out of date.
+This file is generated from the tables in `broker/src/config/tables/`, and a test fails if it is out of date.
 To regenerate it, run `BLESS=1 cargo test --workspace --lib config_md`.
 
 ## Where values come from
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn config_md_equals_the_tables() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/CONFIG.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/CONFIG.md");
         if std::env::var_os("BLESS").is_some() {
             std::fs::write(path, config_md()).unwrap();
         }

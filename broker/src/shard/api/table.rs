@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn protocol_md_lists_what_is_served() {
-        let document = include_str!("../../../docs/PROTOCOL.md");
+        let document = include_str!("../../../../docs/PROTOCOL.md");
         let documented: Vec<String> = document
             .lines()
             .skip_while(|line| !line.starts_with("| API | Key |"))
@@ -222,7 +222,7 @@ mod tests {
     fn every_administrative_api_is_audited_and_documented() {
         let verbs =
             ["Alter", "Create", "Delete", "Elect", "Expire", "Remove", "Renew", "Unregister"];
-        let document = include_str!("../../../docs/LOGGING.md");
+        let document = include_str!("../../../../docs/LOGGING.md");
 
         for &key in HANDLED {
             let row = row(key).unwrap();
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn access_md_states_the_listener_and_the_cluster_acl_of_every_api() {
-        let document = include_str!("../../../docs/ACCESS.md");
+        let document = include_str!("../../../../docs/ACCESS.md");
         for key in HANDLED {
             let row = document.lines().find(|line| line.starts_with(&format!("| {key:?} |")));
             let cells: Vec<_> =

@@ -219,15 +219,17 @@ mod tests {
     /// if the broker reads it, by its own name or as a synonym of a setting that it reads.
     #[test]
     fn a_setting_is_marked_as_used_exactly_if_the_code_reads_it() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let mut code = String::new();
         // The group coordinator and tiered storage read some of their settings themselves.
         for directory in [
             "src",
+            "broker/src",
             "replication/coordinator/src",
             "replication/src/controller/tier.rs",
             "engine/store/src",
         ] {
-            read_code(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut code);
+            read_code(&root.join(directory), &mut code);
         }
 
         let is_named = |name: &str| code.contains(&format!("\"{name}\""));

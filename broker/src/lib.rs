@@ -14,10 +14,8 @@ pub mod server;
 pub mod setup;
 pub mod shard;
 pub mod shared;
-pub mod shared_limits;
 pub mod startup;
 pub mod telemetry;
 pub mod token_keys;
-pub mod wakeups;
 
-pub use shared::{descriptors, memory, shard_loads};
+pub use shared::{descriptors, limits as shared_limits, memory, shard_loads, wakeups};

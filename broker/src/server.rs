@@ -44,7 +44,7 @@ use crate::setup::{
 };
 use crate::shard::{MessageBatch, Shard};
 use crate::shard_loads::ShardLoads;
-use crate::wakeups::Wakeups;
+use crate::shared::wakeups::Wakeups;
 
 /// Facts about the host that the caller reads from the operating system.
 #[derive(Clone, Debug)]

@@ -242,7 +242,7 @@ pub struct SharedState {
     /// The recent traffic of throttled replicas. All shards add to it.
     pub replication_use: Arc<ReplicationUse>,
     /// The rates and budgets that settings give to the whole node.
-    pub limits: Arc<crate::shared_limits::SharedLimits>,
+    pub limits: Arc<crate::shared::limits::SharedLimits>,
     /// The budget of file descriptors.
     pub descriptors: Arc<crate::descriptors::Descriptors>,
     /// Whether the cluster can spare this node after a stall. Shard 0 sets it for the watchdog.
@@ -250,7 +250,7 @@ pub struct SharedState {
     /// The work that each shard has done.
     pub shard_loads: Arc<crate::shard_loads::ShardLoads>,
     /// The wake-ups of fetches that are on their way between shards.
-    pub wakeups: Arc<crate::wakeups::Wakeups>,
+    pub wakeups: Arc<crate::shared::wakeups::Wakeups>,
     /// The connections that exceed a connection limit.
     pub restrictions: Arc<Restrictions>,
     /// The first stripe of the share sessions. [`Self::limits`] has the others.

@@ -3,10 +3,12 @@
 
 pub(crate) mod clock;
 pub mod descriptors;
+pub mod limits;
 pub mod memory;
 pub(crate) mod replication_use;
 pub(crate) mod restrictions;
 pub mod shard_loads;
+pub mod wakeups;
 
 pub use replication_use::ReplicationUse;
 pub use restrictions::Restrictions;

@@ -44,7 +44,7 @@ MUTANTS = [
     Mutant("lost-wake-up", "a session relies on a waiter that was consumed",
            "broker/src/shard/api/handlers/fetch/subscription.rs",
            "*own == waiter", "*own == waiter && !@", ("--broker",)),
-    Mutant("late-wake-up", "a fetch ignores a wake-up that is on its way", "broker/src/wakeups.rs",
+    Mutant("late-wake-up", "a fetch ignores a wake-up that is on its way", "broker/src/shared/wakeups.rs",
            "load(Ordering::Relaxed) > 0", "load(Ordering::Relaxed) > 0 && !@",
            test=("sim", "a_fetch_sees_each_acknowledged_record")),
     Mutant("pushed-gap", "a fetch takes pushed records from a later offset",

@@ -35,7 +35,7 @@ MUTANTS = [
            "if is_direct {", "if is_direct && !@ {", test=("broker", "static_voters_ignore_a_name")),
     Mutant("wrong-node", "any node may respond at a node's address", "broker/src/shard/api/handlers/api_versions.rs",
            "if self.is_misrouted(", "if !@ && self.is_misrouted(", test=("broker", "at_which_another_node_responds")),
-    Mutant("ignored-referral", "a broker tries only its bootstrap servers", "broker/src/shard/metadata/observer.rs",
+    Mutant("ignored-referral", "a broker tries only its bootstrap servers", "broker/src/shard/metadata/log_fetcher.rs",
            "!servers.contains(address)", "!@ && !servers.contains(address)",
            test=("broker", "brokers_find_dedicated_controllers")),
 ]

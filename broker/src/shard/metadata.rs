@@ -10,9 +10,9 @@ mod health;
 pub(crate) mod history;
 mod identity;
 mod local_controller;
+mod log_fetcher;
+mod log_server;
 mod member;
-mod observer;
-mod observers;
 mod probes;
 mod proposals;
 mod quorum;
@@ -49,8 +49,8 @@ use crate::shard::metadata::controller::Controller;
 use crate::shard::metadata::forward::RemoteRequest;
 use crate::shard::metadata::health::Health;
 use crate::shard::metadata::local_controller::{LocalClient, Proposed};
+use crate::shard::metadata::log_server::LogServer;
 use crate::shard::metadata::member::Member;
-use crate::shard::metadata::observers::Observers;
 use crate::shard::metadata::probes::Probes;
 use crate::shard::metadata::quorum::QuorumNode;
 use crate::shard::metadata::reports::CollectedReports;
@@ -68,7 +68,7 @@ enum Timer {
     /// The broker sends a heartbeat.
     Heartbeat,
     /// Fetches of the metadata log time out.
-    Observers,
+    LogServer,
     /// The controller checks the sessions of brokers.
     Sessions,
     /// Requests to a remote controller time out.
@@ -149,7 +149,7 @@ pub(crate) struct Metadata {
     quorum: Option<Box<QuorumNode>>,
     /// The bootstrap records that `kafka-storage.sh format` wrote.
     bootstrap_records: Option<Vec<Record>>,
-    observers: Observers,
+    log_server: LogServer,
     probes: Probes,
     /// The usage of each log directory, which only shard 0 records.
     disk_histories: Vec<DiskHistory>,
@@ -179,7 +179,7 @@ impl Metadata {
             member: (is_first && is_member).then(|| Box::new(Member::new())),
             quorum: None,
             bootstrap_records: None,
-            observers: Observers::default(),
+            log_server: LogServer::default(),
             probes: Probes::default(),
             disk_histories: Vec::new(),
             health: Health::new(cx),
@@ -269,7 +269,7 @@ impl MetadataMut<'_> {
             Timer::Quorum => self.on_quorum_due(),
             Timer::Probes => self.on_probes_due(),
             Timer::Heartbeat => self.on_heartbeat_due(),
-            Timer::Observers => self.on_observers_due(),
+            Timer::LogServer => self.on_observers_due(),
             Timer::Forwarding => self.on_forwarding_due(),
             Timer::Health => self.on_health_due(),
             Timer::Sessions => self.on_sessions_due(),

@@ -70,7 +70,7 @@ use crate::shard::network::scheduler::Scheduler;
 use crate::shard::network::screening::Screening;
 use crate::shard::network::token_logins::TokenLogin;
 use crate::shard::network::unsent::SharedResponse;
-use crate::shared_limits::InFlightLimit;
+use crate::shared::limits::InFlightLimit;
 
 /// The most connections on one shard. `max.connections` sets a lower limit.
 const CLIENTS_MAX: u32 = 1 << 20;

@@ -165,7 +165,7 @@ pub fn setup(
             // A free handoff makes the shards delegate even small batches.
             allows_hold_down: Arc::default(),
             shard_loads: millrace_broker::shard_loads::ShardLoads::new(shards, 0).into(),
-            wakeups: millrace_broker::wakeups::Wakeups::new(shards).into(),
+            wakeups: millrace_broker::shared::wakeups::Wakeups::new(shards).into(),
             restrictions: std::sync::Arc::default(),
             share_sessions: Arc::default(),
             telemetry: Arc::default(),

@@ -17,7 +17,7 @@ pub struct MessageBatch {
     /// Handling the messages costs less than waking the receiver, so the sender's thread may run
     /// the receiver's turn.
     pub(crate) is_light: bool,
-    /// The batch wakes a fetch, and is counted in [`crate::wakeups::Wakeups`] until it is handled.
+    /// The batch wakes a fetch, and is counted in [`crate::shared::wakeups::Wakeups`] until it is handled.
     pub(crate) has_wakeups: bool,
     /// The fan-out of the batch's appends, if they may share an fsync with those of other batches.
     pub(crate) fan_out: Option<FanOut>,

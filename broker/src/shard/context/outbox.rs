@@ -7,7 +7,7 @@ use millrace_io::{Op, ShardId};
 use crate::shard::context::fan_out::FanOut;
 use crate::shard::context::messages::{Message, MessageBatch};
 use crate::shard::context::partition::{FetchMessage, OwnerRequest};
-use crate::wakeups::Wakeups;
+use crate::shared::wakeups::Wakeups;
 
 /// The outgoing messages, grouped by receiving shard.
 #[derive(Debug)]

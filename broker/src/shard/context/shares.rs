@@ -8,7 +8,7 @@ use millrace_share::{Demand, Member, ShareError};
 
 use crate::setup::Setup;
 use crate::shard::context::OwnerResponse;
-use crate::shared_limits::ShareSessions;
+use crate::shared::limits::ShareSessions;
 
 /// A member's request for one share partition.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use crate::setup::Setup;
 use crate::shard::context::PartitionId;
 use crate::shard::metadata::controller::Registration;
 use crate::shard::metadata::identity::own_route;
-use crate::shard::metadata::observer::Observer;
+use crate::shard::metadata::log_fetcher::LogFetcher;
 use crate::shard::metadata::registration::Phase;
 use crate::shard::metadata::{Metadata, MetadataMessage, MetadataMut, forward, proposals};
 use crate::shard::network::{Channel, PeerEvent, Route, can_dial};
@@ -26,7 +26,7 @@ pub(super) const CONTROLLER_CHANNELS: [Channel; 3] =
 /// This broker's cluster membership, which shard 0 keeps.
 #[derive(Debug, Default)]
 pub(crate) struct Member {
-    pub(super) observer: Observer,
+    pub(super) observer: LogFetcher,
     pub(super) phase: Phase,
     /// Whether startup has received its first image.
     pub(super) has_begun: bool,
@@ -89,7 +89,7 @@ impl Member {
         let offset = image.offset();
 
         Self {
-            observer: Observer::of(image),
+            observer: LogFetcher::of(image),
             phase: Phase::Serving,
             has_begun: true,
             incarnation: registered.map_or(Uuid::ZERO, |broker| broker.incarnation_id),

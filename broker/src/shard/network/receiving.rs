@@ -4,7 +4,7 @@
 //!
 //! - While a shard has too many request bytes without a response, a connection is read only while
 //!   it has at most an equal share of the limit. It never waits for another connection. A busy
-//!   shard first borrows room from the others (`shared_limits/in_flight.rs`).
+//!   shard first borrows room from the others (`shared/limits/in_flight.rs`).
 //! - In a cluster, a connection has no more in flight than it completes in about two seconds
 //!   (`receiving/window.rs`).
 //! - A large frame is received only into reserved memory, which grows as the frame arrives unless

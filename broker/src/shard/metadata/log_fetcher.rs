@@ -60,7 +60,7 @@ struct SnapshotDownload {
 
 /// This broker's view of the metadata log.
 #[derive(Debug)]
-pub(super) struct Observer {
+pub(super) struct LogFetcher {
     /// The index of the next bootstrap server to try.
     next_server: usize,
     /// The id and address of the quorum's leader, if they are known. They outlast a failed fetch, so
@@ -92,7 +92,7 @@ pub(super) struct Observer {
     has_logged_denial: bool,
 }
 
-impl Default for Observer {
+impl Default for LogFetcher {
     fn default() -> Self {
         Self {
             next_server: 0,
@@ -114,7 +114,7 @@ impl Default for Observer {
     }
 }
 
-impl Observer {
+impl LogFetcher {
     /// Creates an observer that starts from `image`.
     pub(super) fn of(image: &Image) -> Self {
         let end = LogEnd { offset: image.offset() + 1, epoch: 0 };
@@ -549,7 +549,7 @@ pub(crate) enum Next {
     End(String),
 }
 
-impl Observer {
+impl LogFetcher {
     /// Records that the node that responded is the leader.
     fn on_leader_found(&mut self, id: i32, epoch: i32) {
         self.epoch = self.epoch.max(epoch);

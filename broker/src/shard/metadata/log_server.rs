@@ -59,7 +59,7 @@ impl Progress {
 
 /// The controller's state for serving observers.
 #[derive(Debug, Default)]
-pub(super) struct Observers {
+pub(super) struct LogServer {
     /// The progress of each observer, by node id and metadata directory id.
     progress: BTreeMap<VoterKey, Progress>,
     /// The parked fetches of observers that have caught up.
@@ -118,7 +118,7 @@ impl MetadataMut<'_> {
             }
             MetadataLogRequest::Observers => {
                 let payload = MetadataLogPayload::Quorum(Box::new(
-                    self.state.observers.quorum_status(self.cx),
+                    self.state.log_server.quorum_status(self.cx),
                 ));
                 respond_to_observer(self.cx, ticket, Ok(payload));
             }
@@ -135,7 +135,7 @@ impl MetadataMut<'_> {
         fetch.is_on_controller_listener
             && fetch.node.id.0 >= 0
             && self.cx.setup.controller_quorum.membership.is_ok()
-            && self.state.observers.progress.keys().all(|node| node.id.0 < 0)
+            && self.state.log_server.progress.keys().all(|node| node.id.0 < 0)
     }
 
     /// Handles a Raft request about the voter set or the leadership.
@@ -198,7 +198,7 @@ impl MetadataMut<'_> {
         let voters =
             self.state.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
 
-        let candidates = &mut self.state.observers.candidates;
+        let candidates = &mut self.state.log_server.candidates;
         candidates.insert(id, now);
         candidates.retain(|id, at| at.plus_ms(CANDIDACY_MS) > now && voters.by_id(*id).is_none());
         adds_voter(voters.all.len(), candidates.len()) && self.racks_allow_vote(id)
@@ -206,8 +206,8 @@ impl MetadataMut<'_> {
 
     /// Fails all pending fetches, so that the observers retry and the quorum serves them.
     fn release_observers(&mut self) {
-        let waiting = std::mem::take(&mut self.state.observers.waiting);
-        let reading = std::mem::take(&mut self.state.observers.reading);
+        let waiting = std::mem::take(&mut self.state.log_server.waiting);
+        let reading = std::mem::take(&mut self.state.log_server.reading);
         for (ticket, _) in waiting.into_iter().chain(reading) {
             respond_to_observer(self.cx, ticket, Err(ErrorCode::BrokerNotAvailable));
         }
@@ -277,7 +277,7 @@ impl MetadataMut<'_> {
         let Some(log) = controller.log() else { return };
         let log_start = log.log_start_offset().0;
         let high_watermark = log.high_watermark().0;
-        self.state.observers.record_fetch(self.cx, &fetch, high_watermark);
+        self.state.log_server.record_fetch(self.cx, &fetch, high_watermark);
 
         if fetch.offset < log_start {
             let payload = self
@@ -296,7 +296,7 @@ impl MetadataMut<'_> {
         if fetch.offset >= high_watermark {
             let has_advanced = fetch.high_watermark < high_watermark;
             if !has_advanced && self.cx.now.mono < fetch.until && !self.cx.is_stopping() {
-                return self.state.observers.waiting.push((ticket, fetch));
+                return self.state.log_server.waiting.push((ticket, fetch));
             }
             let payload = MetadataLogPayload::Log { plan: None, high_watermark, log_start };
             return respond_to_observer(self.cx, ticket, Ok(payload));
@@ -311,7 +311,7 @@ impl MetadataMut<'_> {
             ticket: ticket.pack(),
         };
         match controller.read_log(self.cx.now, &mut self.cx.ops, request) {
-            Some(ReadOutcome::Pending) => self.state.observers.reading.push((ticket, fetch)),
+            Some(ReadOutcome::Pending) => self.state.log_server.reading.push((ticket, fetch)),
             Some(outcome) => self.respond_to_metadata_read(ticket, outcome),
             None => debug_assert!(false, "the controller owns the log"),
         }
@@ -339,7 +339,7 @@ impl MetadataMut<'_> {
     /// Responds to the fetch whose disk read has completed.
     pub(super) fn on_observer_read_ready(&mut self, ticket: u64, outcome: ReadOutcome) {
         let ticket = Ticket::unpack(ticket);
-        let reading = &mut self.state.observers.reading;
+        let reading = &mut self.state.log_server.reading;
         if let Some(index) = reading.iter().position(|(waiting, _)| *waiting == ticket) {
             reading.swap_remove(index);
             self.respond_to_metadata_read(ticket, outcome);
@@ -348,20 +348,20 @@ impl MetadataMut<'_> {
 
     /// Wakes the parked fetches if the high watermark has advanced.
     pub(super) fn serve_observers(&mut self) {
-        if self.state.observers.waiting.is_empty() {
+        if self.state.log_server.waiting.is_empty() {
             return;
         }
 
         let high_watermark = self.state.standalone_log().map_or(0, |log| log.high_watermark().0);
-        if self.state.observers.reported != high_watermark {
-            self.state.observers.reported = high_watermark;
+        if self.state.log_server.reported != high_watermark {
+            self.state.log_server.reported = high_watermark;
             self.retry_observer_requests(|_| true);
         }
     }
 
     fn retry_observer_requests(&mut self, is_due: impl Fn(&MetadataFetch) -> bool) {
         let due: Vec<_> =
-            self.state.observers.waiting.extract_if(.., |(_, fetch)| is_due(fetch)).collect();
+            self.state.log_server.waiting.extract_if(.., |(_, fetch)| is_due(fetch)).collect();
         for (ticket, fetch) in due {
             self.serve_observer(ticket, fetch);
         }
@@ -370,25 +370,25 @@ impl MetadataMut<'_> {
 
     /// Responds to the fetches that have timed out, and drops an unused snapshot.
     pub(super) fn on_observers_due(&mut self) {
-        self.state.observers.deadline = None;
+        self.state.log_server.deadline = None;
         let now = self.cx.now.mono;
         self.state
-            .observers
+            .log_server
             .snapshot
             .take_if(|snapshot| snapshot.used_at.plus_ms(SNAPSHOT_MS_MAX) <= now);
         self.retry_observer_requests(|fetch| fetch.until <= now);
     }
 
     fn set_observers_deadline(&mut self) {
-        let waiting = self.state.observers.waiting.iter().map(|(_, fetch)| fetch.until);
+        let waiting = self.state.log_server.waiting.iter().map(|(_, fetch)| fetch.until);
         let cached = self
             .state
-            .observers
+            .log_server
             .snapshot
             .iter()
             .map(|snapshot| snapshot.used_at.plus_ms(SNAPSHOT_MS_MAX));
         let deadline = waiting.chain(cached).min();
-        self.state.deadlines.reset(&mut self.state.observers.deadline, deadline, Timer::Observers);
+        self.state.deadlines.reset(&mut self.state.log_server.deadline, deadline, Timer::LogServer);
     }
 
     /// Returns the id of the snapshot for a lagging observer, and builds one if necessary.
@@ -400,7 +400,7 @@ impl MetadataMut<'_> {
         let image = &controller.image;
         let Some(log) = controller.log() else { return Err(ErrorCode::BrokerNotAvailable) };
 
-        if let Some(cached) = &mut self.state.observers.snapshot
+        if let Some(cached) = &mut self.state.log_server.snapshot
             && let (end_offset, _) = cached.id
             && end_offset >= log.log_start_offset().0
         {
@@ -413,7 +413,7 @@ impl MetadataMut<'_> {
         // No snapshot is possible during a metadata transaction. The observer retries.
         let bytes =
             snapshot::write(image, self.cx.now.wall).ok_or(ErrorCode::BrokerNotAvailable)?;
-        self.state.observers.snapshot = Some(CachedSnapshot { id, bytes, used_at: now });
+        self.state.log_server.snapshot = Some(CachedSnapshot { id, bytes, used_at: now });
         Ok(id)
     }
 
@@ -421,7 +421,7 @@ impl MetadataMut<'_> {
         check_epoch(self.cx, fetch.epoch)?;
         let cached = self
             .state
-            .observers
+            .log_server
             .snapshot
             .as_mut()
             .filter(|cached| cached.id == (fetch.id.offset, fetch.id.epoch));
@@ -437,7 +437,7 @@ impl MetadataMut<'_> {
     }
 }
 
-impl Observers {
+impl LogServer {
     /// Records an observer's fetch offset.
     fn record_fetch(&mut self, cx: &Context, fetch: &MetadataFetch, high_watermark: i64) {
         if self.progress.len() >= OBSERVERS_MAX {

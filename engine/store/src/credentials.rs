@@ -274,7 +274,7 @@ fn parse<'a>(names: &FieldNames, field: impl Fn(&'static str) -> Option<&'a str>
     Ok((credentials, expiry))
 }
 
-/// An empty token is left out, because the library would sign and send it.
+/// An empty token is left out, because it would be signed and sent.
 fn credentials(key: &str, secret: &str, token: Option<&str>) -> Credentials {
     match token {
         None | Some("") => Credentials::new(key, secret),

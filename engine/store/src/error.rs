@@ -1,4 +1,4 @@
-//! The errors of configuring a store and of reaching it. None contains a secret or a signed URL.
+//! The errors of configuring a store and of reaching it. None contains a secret.
 
 use std::fmt;
 
@@ -74,7 +74,7 @@ pub(crate) enum HttpError {
 impl From<ureq::Error> for HttpError {
     fn from(error: ureq::Error) -> Self {
         let message = error.to_string();
-        // A URL may contain the request's signature, so such a message is discarded.
+        // A URL may contain a proxy's password, so such a message is discarded.
         let quotes_url = message.contains("://") || message.contains("X-Amz-");
         if quotes_url { Self::InvalidUrl } else { Self::Transport(message) }
     }

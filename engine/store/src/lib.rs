@@ -9,6 +9,7 @@ mod directory;
 mod error;
 mod http;
 mod s3;
+mod signature;
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! The S3 client. `rusty-s3` builds and signs the requests, and `ureq` sends them.
+//! The S3 client. `rusty-s3` builds the requests, and `ureq` sends them.
 //!
-//! The signature is part of the URL, so no URL may reach an error or a log.
+//! The body of an error response can quote the signed request, so only its code may reach a log.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -23,14 +23,12 @@ use crate::Lookup;
 use crate::credentials::{Provider, aws_endpoint, profile_region};
 use crate::error::ConfigError;
 use crate::http::{self, Http, Response};
+use crate::signature::{Headers, Signer, UNSIGNED_PAYLOAD};
 
-const SIGNATURE_LIFETIME: Duration = Duration::from_mins(15);
 /// A larger difference from the store's clock is corrected, in seconds.
 const SKEW_MAX: i64 = 120;
 pub(crate) const ENCRYPTION: &str = "millrace.tier.s3.encryption";
 pub(crate) const KMS_KEY: &str = "millrace.tier.s3.encryption.kms.key.id";
-
-type Headers = Vec<(&'static str, String)>;
 
 pub(crate) struct S3 {
     bucket: Bucket,
@@ -117,7 +115,7 @@ impl S3 {
             }
             StoreAction::Put(body, condition) => self.put(&credentials, key, &body, condition),
             StoreAction::DeleteMany(keys) => self.delete_many(&credentials, &keys),
-            StoreAction::Delete => self.delete(self.bucket.delete_object(Some(&credentials), key)),
+            StoreAction::Delete => self.delete(&credentials, &self.bucket.delete_object(None, key)),
             StoreAction::List(token) => self.list(&credentials, key, token),
             StoreAction::BeginUpload => self.begin_upload(&credentials, key),
             StoreAction::PutPart { upload, number, body, .. } => {
@@ -127,7 +125,7 @@ impl S3 {
                 self.complete_upload(&credentials, key, &upload, &receipts)
             }
             StoreAction::AbortUpload(upload) => {
-                self.delete(self.bucket.abort_multipart_upload(Some(&credentials), key, &upload))
+                self.delete(&credentials, &self.bucket.abort_multipart_upload(None, key, &upload))
             }
             StoreAction::ListUploads => self.list_uploads(&credentials, key),
         }
@@ -148,7 +146,7 @@ impl S3 {
             Condition::Version(version) => headers.push(("if-match", version)),
         }
 
-        match self.send(self.bucket.put_object(Some(user), key), headers, body) {
+        match self.send(user, &self.bucket.put_object(None, key), headers, body) {
             // S3 responds with 404 to `If-Match` if the object does not exist.
             Err(error) if error.kind == NotFound => Err(ConditionFailed.because(error.message)),
             response => etag(&response?).map(StoreResponse::Tag),
@@ -192,7 +190,7 @@ impl S3 {
         headers.extend_from_slice(&self.encryption);
 
         let response =
-            self.send(self.bucket.create_multipart_upload(Some(user), key), headers, &[])?;
+            self.send(user, &self.bucket.create_multipart_upload(None, key), headers, &[])?;
         let id = response.elements("UploadId").next().ok_or_else(|| unexpected(&response))?;
         Ok(StoreResponse::Tag(id.to_owned()))
     }
@@ -212,8 +210,8 @@ impl S3 {
             let _ = write!(receipt, "<ChecksumCRC32C>{checksum}</ChecksumCRC32C>");
         }
 
-        let action = self.bucket.upload_part(Some(user), key, number, upload);
-        let tag = etag(&self.send(action, headers, body)?)?;
+        let action = self.bucket.upload_part(None, key, number, upload);
+        let tag = etag(&self.send(user, &action, headers, body)?)?;
         Ok(StoreResponse::Tag(format!("<Part>{receipt}<ETag>{tag}</ETag></Part>")))
     }
 
@@ -227,9 +225,8 @@ impl S3 {
         // The library's body has no checksums.
         let body =
             format!("<CompleteMultipartUpload>{}</CompleteMultipartUpload>", receipts.concat());
-        let action =
-            self.bucket.complete_multipart_upload(Some(user), key, upload, std::iter::empty());
-        let response = self.send(action, Vec::new(), &[body.into()])?;
+        let action = self.bucket.complete_multipart_upload(None, key, upload, std::iter::empty());
+        let response = self.send(user, &action, Vec::new(), &[body.into()])?;
 
         // The status is sent before the work is done, so an error can follow a 200.
         let is_complete = response.code().is_none() && response.elements("ETag").next().is_some();
@@ -237,8 +234,8 @@ impl S3 {
     }
 
     /// Sends a deletion, which also succeeds if the object or the upload does not exist.
-    fn delete<'a>(&self, action: impl S3Action<'a>) -> StoreResult {
-        match self.send(action, Vec::new(), &[]) {
+    fn delete<'a>(&self, user: &Credentials, action: &impl S3Action<'a>) -> StoreResult {
+        match self.send(user, action, Vec::new(), &[]) {
             Err(error) if error.kind != NotFound => Err(error),
             _ => Ok(StoreResponse::Done),
         }
@@ -247,10 +244,10 @@ impl S3 {
     fn delete_many(&self, user: &Credentials, keys: &[String]) -> StoreResult {
         let objects: Vec<_> =
             keys.iter().map(|key| ObjectIdentifier::new(format!("{}{key}", self.prefix))).collect();
-        let mut action = self.bucket.delete_objects(Some(user), objects.iter());
+        let mut action = self.bucket.delete_objects(None, objects.iter());
         action.set_quiet(true);
         let (body, digest) = action.clone().body_with_md5();
-        let response = self.send(action, vec![("content-md5", digest)], &[body.into()])?;
+        let response = self.send(user, &action, vec![("content-md5", digest)], &[body.into()])?;
 
         // The status is 200 even if some keys fail.
         let is_complete = response.text().contains("<DeleteResult")
@@ -264,7 +261,7 @@ impl S3 {
             .as_ref()
             .map(|range| ("range", format!("bytes={}-{}", range.start, range.end - 1)));
         let response =
-            self.send(self.bucket.get_object(Some(user), key), Vec::from_iter(header), &[])?;
+            self.send(user, &self.bucket.get_object(None, key), Vec::from_iter(header), &[])?;
 
         let starts_at = |start| {
             response
@@ -286,13 +283,13 @@ impl S3 {
     }
 
     fn list(&self, user: &Credentials, prefix: &str, token: Option<String>) -> StoreResult {
-        let mut action = self.bucket.list_objects_v2(Some(user));
+        let mut action = self.bucket.list_objects_v2(None);
         action.with_prefix(prefix);
         if let Some(token) = token {
             action.with_continuation_token(token);
         }
 
-        let response = self.send(action, Vec::new(), &[])?;
+        let response = self.send(user, &action, Vec::new(), &[])?;
         let page =
             ListObjectsV2::parse_response(response.text()).map_err(|_| unexpected(&response))?;
         let keys = page.contents.iter().filter_map(|object| self.relative(prefix, &object.key));
@@ -302,10 +299,10 @@ impl S3 {
     fn list_uploads(&self, user: &Credentials, prefix: &str) -> StoreResult {
         let list = |prefix| {
             // The library has no such action. It is a GET of the bucket.
-            let mut action = self.bucket.get_object(Some(user), "");
+            let mut action = self.bucket.get_object(None, "");
             action.query_mut().insert("uploads", "");
             action.query_mut().insert("prefix", prefix);
-            self.send(action, Vec::new(), &[])
+            self.send(user, &action, Vec::new(), &[])
         };
 
         let mut response = list(prefix)?;
@@ -345,18 +342,20 @@ impl S3 {
     /// Signs and sends a request. Status 416 is returned as a response, for `get` to interpret.
     fn send<'a, A: S3Action<'a>>(
         &self,
-        mut action: A,
-        headers: Headers,
+        user: &Credentials,
+        action: &A,
+        mut headers: Headers,
         body: &[Bytes],
     ) -> Result<Response, StoreError> {
-        for (name, value) in &headers {
-            action.headers_mut().insert(*name, value.clone());
-        }
-
         let skew = self.skew.load(Ordering::Relaxed);
         let time =
             Timestamp::now().checked_add(SignedDuration::from_secs(skew)).unwrap_or_default();
-        let url = action.sign_with_time(SIGNATURE_LIFETIME, &time);
+
+        // The action has no credentials, so this only builds its URL.
+        let url = action.sign_with_time(Duration::ZERO, &time);
+        let region = self.bucket.region();
+        let signer = Signer { credentials: user, region, time, payload_hash: UNSIGNED_PAYLOAD };
+        signer.sign(A::METHOD.to_str(), &url, &mut headers);
 
         let response = self.http.send(A::METHOD.to_str(), url.as_str(), &headers, body);
         let response = response
@@ -399,7 +398,7 @@ impl S3 {
                     format!("this machine's clock differs from the store's by {actual_skew} s"),
                 )
             }
-            (301 | 307, _) | (_, "AuthorizationQueryParametersError") => (
+            (301 | 307, _) | (_, "AuthorizationHeaderMalformed") => (
                 Rejected,
                 format!("the bucket {name} is in another region; set millrace.tier.s3.region"),
             ),

@@ -142,7 +142,7 @@ def check_secrecy(cluster: Cluster, store: Minio, *more: str) -> None:
             content = path.read_bytes()
         except FileNotFoundError:
             continue
-        if any(it.encode() in content for it in (SECRET, "X-Amz-Signature", *more)):
+        if any(it.encode() in content for it in (SECRET, "X-Amz-Signature", "AWS4-HMAC-SHA256", *more)):
             cluster.checks.fail(f"{path} contains a secret")
 
 

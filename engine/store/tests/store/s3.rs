@@ -28,7 +28,7 @@ fn assert_signs_with(values: &[(&str, &str)], keys: &[&str]) -> String {
     for key in keys {
         wait_until(|| {
             call(&store, "a", Delete).expect("the request succeeds");
-            s3.last_request().contains(&format!("X-Amz-Credential={key}%2F"))
+            s3.last_request().contains(&format!("AWS4-HMAC-SHA256 Credential={key}/"))
         });
     }
     s3.last_request()
@@ -54,12 +54,13 @@ fn file(content: &str) -> (tempfile::NamedTempFile, String) {
 fn settings_come_before_the_environment() {
     let request = assert_signs_with(&KEYS, &["KEY"]);
     assert!(
-        request.starts_with("DELETE /bucket/prefix/a?") && request.contains("Security-Token=TOKEN")
+        request.starts_with("DELETE /bucket/prefix/a ")
+            && request.contains("x-amz-security-token: TOKEN")
     );
 
     let own =
         [("millrace.tier.s3.access.key.id", "OWN"), ("millrace.tier.s3.secret.access.key", "s")];
-    assert!(!assert_signs_with(&[&own[..], &KEYS].concat(), &["OWN"]).contains("Security-Token"));
+    assert!(!assert_signs_with(&[&own[..], &KEYS].concat(), &["OWN"]).contains("security-token"));
 }
 
 #[test]
@@ -126,7 +127,7 @@ fn container_credentials_are_renewed() {
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &path),
     ];
 
-    assert!(assert_signs_with(&values, &["KEY1", "KEY2"]).contains("Security-Token=TOKEN"));
+    assert!(assert_signs_with(&values, &["KEY1", "KEY2"]).contains("x-amz-security-token: TOKEN"));
     assert!(agent.last_request().contains("authorization: pod"));
 }
 
@@ -163,6 +164,7 @@ fn errors_name_their_cause_and_no_secret() {
         ("403 No", "InvalidObjectState", Get(None), Rejected, "archived"),
         ("501 No", "NotImplemented", replace(), Rejected, "millrace.tier.s3.checksums"),
         ("301 No", "PermanentRedirect", Delete, Rejected, "another region"),
+        ("400 No", "AuthorizationHeaderMalformed", replace(), Rejected, "another region"),
         ("503 No", "SlowDown", Get(None), Unavailable, "SlowDown"),
         (
             "200 OK",
@@ -180,7 +182,9 @@ fn errors_name_their_cause_and_no_secret() {
         let error = call(&client(&s3, &KEYS), "a", action).unwrap_err();
         assert!(error.kind == kind && error.message.contains(expected), "{error:?}");
         assert!(
-            ["SECRET", "TOKEN", "X-Amz"].iter().all(|secret| !error.message.contains(secret)),
+            ["SECRET", "TOKEN", "X-Amz", "x-amz", "Signature="]
+                .iter()
+                .all(|secret| !error.message.contains(secret)),
             "{error:?}"
         );
     }
@@ -189,7 +193,7 @@ fn errors_name_their_cause_and_no_secret() {
 #[test]
 fn a_wrong_clock_is_corrected() {
     let s3 = Mock::start(|request| {
-        let is_right = request.contains("X-Amz-Date=20200101T");
+        let is_right = request.contains("x-amz-date: 20200101T");
         let status =
             if is_right { "200 OK" } else { "403 No\r\ndate: Wed, 01 Jan 2020 12:00:00 GMT" };
         (status, String::new())
@@ -252,7 +256,7 @@ fn boundary_values_in_a_response_fail_at_most_its_request() {
         );
         let mut statuses = STATUSES.into_iter().cycle();
         let s3 = Mock::start(move |request| {
-            let is_last = request.starts_with("DELETE /bucket/prefix/last?");
+            let is_last = request.starts_with("DELETE /bucket/prefix/last ");
             (if is_last { "200 OK" } else { statuses.next().unwrap() }, body.clone())
         });
         let store = client(&s3, &KEYS);
@@ -338,4 +342,22 @@ fn a_bulk_deletion_fails_if_one_key_does() {
     let s3 = Mock::start(|_| ("200 OK", body.to_owned()));
     let error = call(&client(&s3, &KEYS), "", DeleteMany(vec!["a".to_owned()])).unwrap_err();
     assert!(error.message.contains("AccessDenied"), "{error:?}");
+}
+
+#[test]
+fn a_policy_may_require_header_authentication() {
+    let s3 = Mock::start(|request| {
+        let has_header = request.contains("\r\nauthorization: AWS4-HMAC-SHA256 ");
+        if has_header && !request.contains("X-Amz-") {
+            ("200 OK\r\netag: 1", "<UploadId>1</UploadId>".to_owned())
+        } else {
+            ("403 No", "<Error><Code>AccessDenied</Code></Error>".to_owned())
+        }
+    });
+    let store = client(&s3, &KEYS);
+
+    for action in [Get(None), Put(Vec::new(), Condition::Absent), BeginUpload, Delete] {
+        call(&store, "a", action).unwrap();
+        assert!(s3.last_request().contains(";x-amz-date;x-amz-security-token, Signature="));
+    }
 }

@@ -10,7 +10,7 @@ use millrace_tls::keystore::{Passwords, SYSTEM_STORES, read_trusted};
 use ureq::http::{HeaderMap, Request};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Proxy, SendBody};
-use xmlparser::{ElementEnd, Token, Tokenizer};
+use xmlparser::{ElementEnd, Reference, Stream, Token, Tokenizer};
 
 use crate::Lookup;
 use crate::error::{ConfigError, FileError, HttpError};
@@ -46,10 +46,28 @@ impl Response {
         str::from_utf8(&self.body).unwrap_or_default()
     }
 
+    /// Returns the XML document without its declaration. During a slow request, a store sends
+    /// blanks before or after a declaration, and the document that follows may have another.
+    pub(crate) fn xml(&self) -> &str {
+        let mut text = self.text();
+        loop {
+            text = text.trim_start_matches([' ', '\t', '\r', '\n', '\u{feff}']);
+            match text.strip_prefix("<?xml").and_then(|rest| rest.split_once("?>")) {
+                Some((_, rest)) => text = rest,
+                None => return text,
+            }
+        }
+    }
+
+    /// Like [`Self::elements`], with the entities decoded.
+    pub(crate) fn values(&self, name: &'static str) -> impl Iterator<Item = String> {
+        self.elements(name).map(unescape)
+    }
+
     /// Returns the text of all XML elements with this name. Entities are not decoded.
     pub(crate) fn elements(&self, name: &'static str) -> impl Iterator<Item = &str> {
         let mut is_inside = false;
-        Tokenizer::from(self.text()).map_while(Result::ok).filter_map(move |token| {
+        Tokenizer::from(self.xml()).map_while(Result::ok).filter_map(move |token| {
             if let Token::ElementStart { local, .. } = token {
                 is_inside = local.as_str() == name;
             } else if let Token::ElementEnd { end, .. } = token {
@@ -161,6 +179,24 @@ pub(crate) fn proxy(setting: Lookup<'_>) -> Result<Option<Proxy>, ConfigError> {
         Ok(proxy) if is_http => Ok(Some(proxy)),
         _ => Err(ConfigError::InvalidProxy),
     }
+}
+
+/// Decodes the predefined entities and the character references. Anything else stays as it is.
+fn unescape(text: &str) -> String {
+    let mut decoded = String::new();
+    let mut rest = text;
+    while let Some(start) = rest.find('&') {
+        decoded.push_str(&rest[..start]);
+
+        let mut stream = Stream::from(&rest[start..]);
+        let (character, length) = match stream.consume_reference() {
+            Ok(Reference::Char(character)) => (character, stream.pos()),
+            _ => ('&', 1),
+        };
+        decoded.push(character);
+        rest = &rest[start + length..];
+    }
+    decoded + rest
 }
 
 fn is_closed(error: &ureq::Error) -> bool {

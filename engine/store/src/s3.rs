@@ -2,6 +2,7 @@
 //!
 //! The body of an error response can quote the signed request, so only its code may reach a log.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -27,8 +28,18 @@ use crate::signature::{Headers, Signer, UNSIGNED_PAYLOAD};
 
 /// A larger difference from the store's clock is corrected, in seconds.
 const SKEW_MAX: i64 = 120;
+/// A retry can succeed after these errors in the body of a response with status 200.
+const TRANSIENT_CODES: [&str; 5] =
+    ["InternalError", "OperationAborted", "RequestTimeout", "ServiceUnavailable", "SlowDown"];
 pub(crate) const ENCRYPTION: &str = "millrace.tier.s3.encryption";
 pub(crate) const KMS_KEY: &str = "millrace.tier.s3.encryption.kms.key.id";
+
+/// The position at which a listing of uploads continues. A store may use only one of the parts.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct UploadMarker {
+    key: Option<String>,
+    id: Option<String>,
+}
 
 pub(crate) struct S3 {
     bucket: Bucket,
@@ -191,8 +202,8 @@ impl S3 {
 
         let response =
             self.send(user, &self.bucket.create_multipart_upload(None, key), headers, &[])?;
-        let id = response.elements("UploadId").next().ok_or_else(|| unexpected(&response))?;
-        Ok(StoreResponse::Tag(id.to_owned()))
+        let id = response.values("UploadId").next().ok_or_else(|| unexpected(&response))?;
+        Ok(StoreResponse::Tag(id))
     }
 
     /// Uploads a part. Its receipt is the XML element that names it when the upload is completed.
@@ -250,9 +261,17 @@ impl S3 {
         let response = self.send(user, &action, vec![("content-md5", digest)], &[body.into()])?;
 
         // The status is 200 even if some keys fail.
-        let is_complete = response.text().contains("<DeleteResult")
-            && response.elements("Code").all(|code| code == "NoSuchKey");
-        if is_complete { Ok(StoreResponse::Done) } else { Err(unexpected(&response)) }
+        let failures: Vec<_> =
+            response.elements("Code").filter(|code| *code != "NoSuchKey").collect();
+        if failures.is_empty() && response.text().contains("<DeleteResult") {
+            return Ok(StoreResponse::Done);
+        }
+
+        // A response with neither a result nor an error comes from a store without bulk deletion.
+        let is_transient =
+            !failures.is_empty() && failures.iter().all(|code| TRANSIENT_CODES.contains(code));
+        let kind = if is_transient { Unavailable } else { Rejected };
+        Err(kind.because(format!("the store has not deleted all objects ({})", response.failure())))
     }
 
     /// Reads an object or a range of it. Only a whole object is returned with its version.
@@ -291,30 +310,67 @@ impl S3 {
 
         let response = self.send(user, &action, Vec::new(), &[])?;
         let page =
-            ListObjectsV2::parse_response(response.text()).map_err(|_| unexpected(&response))?;
+            ListObjectsV2::parse_response(response.xml()).map_err(|_| unexpected(&response))?;
         let keys = page.contents.iter().filter_map(|object| self.relative(prefix, &object.key));
         Ok(StoreResponse::Keys(keys.collect(), page.next_continuation_token))
     }
 
     fn list_uploads(&self, user: &Credentials, prefix: &str) -> StoreResult {
-        let list = |prefix| {
-            // The library has no such action. It is a GET of the bucket.
-            let mut action = self.bucket.get_object(None, "");
-            action.query_mut().insert("uploads", "");
-            action.query_mut().insert("prefix", prefix);
-            self.send(user, &action, Vec::new(), &[])
-        };
-
-        let mut response = list(prefix)?;
-        if response.header("server") == Some("MinIO") {
-            // MinIO takes a prefix for a whole key.
-            response = list("").unwrap_or(response);
+        let mut requested_prefix = prefix;
+        let mut page = self.upload_page(user, prefix, None)?;
+        if page.header("server") == Some("MinIO") {
+            // MinIO takes a prefix for a whole key. A policy may forbid listing the whole bucket.
+            match self.upload_page(user, "", None) {
+                Ok(whole_bucket) => {
+                    requested_prefix = "";
+                    page = whole_bucket;
+                }
+                Err(error) if error.kind == Unavailable => return Err(error),
+                Err(_) => {}
+            }
         }
 
-        let uploads = response.elements("Key").zip(response.elements("UploadId"));
-        let uploads =
-            uploads.filter_map(|(key, id)| Some((self.relative(prefix, key)?, id.to_owned())));
-        Ok(StoreResponse::Uploads(uploads.collect()))
+        let mut uploads = Vec::new();
+        let mut seen_markers = BTreeSet::new();
+        loop {
+            let listed = page.values("Key").zip(page.values("UploadId"));
+            uploads.extend(listed.filter_map(|(key, id)| Some((self.relative(prefix, &key)?, id))));
+            if page.elements("IsTruncated").next() != Some("true") {
+                return Ok(StoreResponse::Uploads(uploads));
+            }
+
+            let marker = UploadMarker {
+                key: page.values("NextKeyMarker").next(),
+                id: page.values("NextUploadIdMarker").next(),
+            };
+            if !seen_markers.insert(marker.clone()) {
+                return Err(Rejected.because("the store's listing of uploads never ends"));
+            }
+            page = self.upload_page(user, requested_prefix, Some(marker))?;
+        }
+    }
+
+    fn upload_page(
+        &self,
+        user: &Credentials,
+        prefix: &str,
+        after: Option<UploadMarker>,
+    ) -> Result<Response, StoreError> {
+        // The library has no such action. It is a GET of the bucket.
+        let mut action = self.bucket.get_object(None, "");
+        action.query_mut().insert("uploads", "");
+        action.query_mut().insert("prefix", prefix);
+
+        let after = after.unwrap_or_default();
+        if let Some(key) = after.key {
+            action.query_mut().insert("key-marker", key);
+        }
+        if let Some(id) = after.id {
+            action.query_mut().insert("upload-id-marker", id);
+        }
+
+        let page = self.send(user, &action, Vec::new(), &[])?;
+        if page.code().is_some() { Err(unexpected(&page)) } else { Ok(page) }
     }
 
     /// Returns a listed key without the store's prefix. Listed keys may be deleted, so one outside

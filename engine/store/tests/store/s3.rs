@@ -5,6 +5,7 @@ use millrace_io::StoreAction::{
     BeginUpload, CompleteUpload, Delete, DeleteMany, Get, List, ListUploads, Put,
 };
 use millrace_io::StoreErrorKind::{ConditionFailed, NotFound, Rejected, Unavailable};
+use millrace_io::StoreResponse::{Done, Keys, Tag, Uploads};
 use millrace_store::{Client, URL};
 
 use crate::mock::{Mock, wait_until};
@@ -248,7 +249,7 @@ fn boundary_values_in_a_response_fail_at_most_its_request() {
     let long = "€".repeat(11_000);
     let deep = "<a>".repeat(20_000);
 
-    for text in ["", "0", "-1", "%ff%", "&#0;", "../..", "//:", &long, &deep] {
+    for text in ["", "0", "-1", "%ff%", "&#0;", "&€&#x", "../..", "//:", &long, &deep] {
         let body = format!(
             "<ListBucketResult><Code>{text}</Code><UploadId>{text}</UploadId><Contents>\
              <Key>prefix/{text}</Key><ETag>{text}</ETag><LastModified/><Size>1</Size></Contents>\
@@ -359,5 +360,96 @@ fn a_policy_may_require_header_authentication() {
     for action in [Get(None), Put(Vec::new(), Condition::Absent), BeginUpload, Delete] {
         call(&store, "a", action).unwrap();
         assert!(s3.last_request().contains(";x-amz-date;x-amz-security-token, Signature="));
+    }
+}
+
+#[test]
+fn blanks_and_declarations_may_precede_every_document() {
+    const LISTING: &str = "<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+        <Contents><Key>prefix/a</Key></Contents></ListBucketResult>";
+    const FAILURE: &str = "<DeleteResult><Error><Code>SlowDown</Code></Error></DeleteResult>";
+    let complete = || CompleteUpload("1".to_owned(), Vec::new());
+
+    for start in [" \r\n\t@", "@\n  ", "@  @", "\u{feff} @", "  "] {
+        for (status, document, action, expected) in [
+            ("200 OK", "<R><ETag>1</ETag></R>", complete(), Ok(Done)),
+            ("200 OK", "<Error><Code>InternalError</Code></Error>", complete(), Err(Unavailable)),
+            ("200 OK", "", complete(), Err(Unavailable)),
+            ("200 OK", "<UploadId>a&#43;b</UploadId>", BeginUpload, Ok(Tag("a+b".to_owned()))),
+            ("200 OK", LISTING, List(None), Ok(Keys(vec!["a".to_owned()], None))),
+            ("200 OK", FAILURE, DeleteMany(vec!["a".to_owned()]), Err(Unavailable)),
+            ("404 No", "<Error><Code>NoSuchKey</Code></Error>", Get(None), Err(NotFound)),
+        ] {
+            let body = start.replace('@', r#"<?xml version="1.0" encoding="UTF-8"?>"#) + document;
+            let s3 = Mock::start(move |_| (status, body.clone()));
+
+            let result = call(&client(&s3, &KEYS), "a", action);
+            assert_eq!(result.map_err(|error| error.kind), expected, "{start:?} {document}");
+        }
+    }
+}
+
+/// Returns a page with one upload of the key `a&b`.
+fn upload_page(id: u32, is_truncated: bool) -> String {
+    format!(
+        "<ListMultipartUploadsResult><IsTruncated>{is_truncated}</IsTruncated>\
+         <NextKeyMarker>prefix/a&amp;b</NextKeyMarker><NextUploadIdMarker>{id}</NextUploadIdMarker>\
+         <Upload><Key>prefix/a&amp;b</Key><UploadId>{id}</UploadId></Upload>\
+         </ListMultipartUploadsResult>"
+    )
+}
+
+#[test]
+fn a_listing_of_uploads_has_all_pages() {
+    for (status, prefix) in [("200 OK", "prefix%2F"), ("200 OK\r\nserver: MinIO", "")] {
+        let s3 = Mock::start(move |request| {
+            let query = format!("?key-marker=prefix%2Fa%26b&prefix={prefix}&upload-id-marker=");
+            let previous = (1..3).find(|id| request.contains(&format!("{query}{id}&uploads= ")));
+            let id = previous.unwrap_or(0) + 1;
+            (status, upload_page(id, id < 3))
+        });
+
+        let expected = (1..=3).map(|id| ("a&b".to_owned(), id.to_string())).collect();
+        assert_eq!(call(&client(&s3, &KEYS), "", ListUploads), Ok(Uploads(expected)));
+    }
+}
+
+#[test]
+fn an_incomplete_listing_of_uploads_fails() {
+    for (status, second_page, kind) in [
+        ("200 OK", upload_page(1, true), Rejected),
+        ("200 OK", "<Error><Code>InternalError</Code></Error>".to_owned(), Unavailable),
+        ("503 No", String::new(), Unavailable),
+    ] {
+        let s3 = Mock::start(move |request| {
+            if request.contains("key-marker") {
+                (status, second_page.clone())
+            } else {
+                ("200 OK", upload_page(1, true))
+            }
+        });
+
+        assert_eq!(call(&client(&s3, &KEYS), "", ListUploads).unwrap_err().kind, kind);
+    }
+}
+
+#[test]
+fn a_failed_bulk_deletion_reports_whether_a_retry_can_help() {
+    let result = |codes: [&str; 2]| {
+        let errors = codes.map(|code| format!("<Error><Code>{code}</Code></Error>"));
+        format!("<DeleteResult>{}</DeleteResult>", errors.concat())
+    };
+
+    for (status, body, kind) in [
+        ("503 No", "<Error><Code>SlowDown</Code></Error>".to_owned(), Unavailable),
+        ("200 OK", result(["NoSuchKey", "InternalError"]), Unavailable),
+        ("200 OK", result(["SlowDown", "AccessDenied"]), Rejected),
+        ("501 No", String::new(), Rejected),
+        ("200 OK", String::new(), Rejected),
+    ] {
+        let s3 = Mock::start(move |_| (status, body.clone()));
+
+        let error = call(&client(&s3, &KEYS), "", DeleteMany(vec!["a".to_owned()])).unwrap_err();
+        assert_eq!(error.kind, kind, "{error:?}");
     }
 }

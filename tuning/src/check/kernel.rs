@@ -45,16 +45,19 @@ fn check_release(host: &Host, findings: &mut Vec<Finding>) {
     };
 
     if let Some(text) = host.text("/proc/sys/kernel/osrelease") {
-        let mut parts =
-            text.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok());
-        let release = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
-        let grade = match release {
+        let grade = match parse_release(&text) {
             release if release < RELEASE_MIN => Grade::Warning,
             release if release < RELEASE_GOOD => Grade::Advice,
             _ => Grade::Good,
         };
         findings.push(RELEASE.finding(text, grade, Vec::new()));
     }
+}
+
+/// Returns the major and the minor number of a kernel release.
+pub(super) fn parse_release(text: &str) -> (u64, u64) {
+    let mut parts = text.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok());
+    (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }
 
 fn check_uring(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {

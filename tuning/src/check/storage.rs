@@ -1,5 +1,6 @@
 //! Checks the filesystem and the disk of the log directory.
 
+use super::kernel::parse_release;
 use crate::disk::{Disk, lowest_queues};
 use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text};
 use crate::host::Host;
@@ -22,6 +23,8 @@ const FREE_MIN: u64 = 1 << 30;
 const FILES_FREE_MIN: u64 = 50_000;
 /// The acceptable read-ahead for a log that is not cached.
 const READ_AHEAD_KIB: std::ops::RangeInclusive<u64> = 128..=4096;
+/// This is the first kernel with `cachestat`.
+const RELEASE_CACHESTAT: (u64, u64) = (6, 5);
 
 pub(super) fn check(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
     const FILESYSTEM: Recommendation = Recommendation {
@@ -55,12 +58,35 @@ pub(super) fn check(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
     };
     findings.push(OPTIONS.finding(current, grade, Vec::new()));
 
+    findings.extend(check_backlog(host, disk));
     if disk.filesystem == "xfs" {
         findings.push(check_timestamps(disk));
     }
     if let Some(queue) = &disk.queue {
         check_queue(host, queue, findings);
     }
+}
+
+/// Warns if the broker cannot observe the end of a writeback, for which it needs `cachestat` or
+/// FIEMAP. Neither ZFS nor NFS has FIEMAP, and ZFS keeps its dirty data outside the page cache.
+fn check_backlog(host: &Host, disk: &Disk) -> Option<Finding> {
+    const BACKLOG: Recommendation = Recommendation {
+        name: "disk backlog",
+        recommended: "xfs or ext4",
+        reason: "the broker cannot limit its unwritten data here, so a saturated disk can block all \
+            clients of a shard",
+        role: Role::User,
+    };
+
+    let lacks_cachestat = host
+        .text("/proc/sys/kernel/osrelease")
+        .is_some_and(|text| parse_release(&text) < RELEASE_CACHESTAT);
+    let current = match disk.filesystem.as_str() {
+        "zfs" => "unbounded on ZFS",
+        "nfs" | "nfs4" if lacks_cachestat => "unbounded on NFS before Linux 6.5",
+        _ => return None,
+    };
+    Some(BACKLOG.finding(current, Grade::Warning, Vec::new()))
 }
 
 fn check_timestamps(disk: &Disk) -> Finding {

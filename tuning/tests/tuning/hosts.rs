@@ -84,6 +84,24 @@ fn healthy_host_passes_all_checks() {
 }
 
 #[test]
+fn unbounded_disk_backlog_is_a_warning() {
+    for (filesystem, release, expected) in [
+        ("zfs", "6.12.9-amd64", Some(Grade::Warning)),
+        ("nfs", "5.15.0", Some(Grade::Warning)),
+        ("nfs4", "6.4.16", Some(Grade::Warning)),
+        ("nfs4", "6.5.0", None),
+        ("ext4", "5.15.0", None),
+    ] {
+        let mount = format!("30 22 0:40 / /var/lib/millrace rw - {filesystem} source rw\n");
+        let (_root, host) =
+            host(&[("/proc/self/mountinfo", &mount), ("/proc/sys/kernel/osrelease", release)]);
+
+        let finding = problems(&host).into_iter().find(|finding| finding.name == "disk backlog");
+        assert_eq!(finding.map(|finding| finding.grade), expected, "{filesystem} on {release}");
+    }
+}
+
+#[test]
 fn each_fault_causes_exactly_its_finding() {
     const CPU: &str = "/sys/fs/cgroup/system.slice/cpu.max";
     const MEMORY: &str = "/sys/fs/cgroup/system.slice/millrace.service/memory.max";

@@ -72,7 +72,7 @@ Examples:
   millrace --config server.properties            run with an Apache Kafka configuration
   millrace --config FILE --check-config          check a configuration without starting
   millrace --join HOST:9092                      join HOST's cluster
-  tail -F app.log | millrace produce logs
+  millrace produce logs < app.log
   millrace consume logs --follow
   millrace group describe readers                show a group's members and lag
   millrace doctor                                find out what is wrong with a cluster

@@ -90,7 +90,7 @@ pub struct Produce {
 const EXAMPLES: &str = "\
 Examples:
   millrace produce logs < app.log            each line becomes a record
-  tail -F app.log | millrace produce logs    continues across broker restarts
+  ./batch-job | millrace produce logs        continues across broker restarts
   millrace produce users -f users.tsv -k '\\t'    the first column is the key
   echo 'anna=' | millrace produce users -k = --null-marker ''    sends a tombstone
   zcat old.gz | millrace produce logs -z zstd

@@ -13,7 +13,8 @@ imagePullSecrets: []
 replicas: 3
 # The ids that you have drained. An upgrade refuses to remove any other node, and first completes the drain of these.
 drained: []
-# Omits the pod that checks the settings and completes the drains before an upgrade.
+# Omits the pod that checks the settings and completes the drains before an upgrade, and the one that checks a rollback
+# to this revision.
 skipUpgradeCheck: false
 
 restore:

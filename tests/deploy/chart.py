@@ -144,12 +144,21 @@ def scaling() -> None:
     release.millrace("cluster balance --replicas 3 --execute")
     release.millrace("config set --broker all min.insync.replicas=2")
 
+    release.millrace("produce greetings", "hello\n")
+    assert release.millrace("consume greetings", ordinal=1) == "hello\n"
+
     step("to five, without a restart")
     addresses = [release.pod(it).address for it in range(3)]
     release.upgrade(replicas=5)
     release.wait()
     release.millrace("cluster balance --execute")
     assert {it.id: it.rack for it in load.describe().nodes} == dict(enumerate("xyzxy"))
+
+    step("a rollback removes no node, and one to the running revision ends its pending state")
+    refused("-rollback", release.rollback, 2)
+    assert "would leave 3 of 5 nodes" in release.check_log("rollback")
+    assert release.call("GET", release.set)["spec"]["replicas"] == 5
+    release.rollback(0)
 
     step("back to three, only after a drain")
     refused("millrace cluster drain 3", release.upgrade, replicas=3, drained=[4])
@@ -162,15 +171,27 @@ def scaling() -> None:
         release.millrace(f"cluster leave {node}")
     release.millrace("health insync --wait 180")
     assert addresses == [release.pod(it).address for it in range(3)]
+
+    step("after the drain, the same rollback succeeds")
+    release.rollback(2)
+    release.wait()
     load.finish()
 
     step("TLS with client certificates is turned on, with a restart of all pods")
     certificate("ca")
     release.secret("tls", issue(release, 1) | sign("app", "/CN=app") | sign("admin", "/CN=Doe, Jo"))
     tls = {"secretName": "tls", "clientAuth": "required", "nodeSubject": "CN=tls", "admins": [r"CN=Doe\, Jo"]}
+    refused("cannot turn TLS on or off", release.upgrade, tls=tls)
+    refused("cannot turn SASL on or off", release.upgrade, sasl={"secretName": "users"})
     release.upgrade(tls=tls, updateStrategy="OnDelete")
+    refused("cannot turn TLS on or off", release.upgrade, updateStrategy="RollingUpdate")
     release.delete(0, 1, 2)
     release.wait()
+
+    step("a rollback does not turn TLS off by a rolling update")
+    refused("-rollback", release.rollback, 2)
+    assert "cannot change SSL to PLAINTEXT" in release.check_log("rollback")
+    release.rollback(0)
 
     step("a certificate alone makes no administrator, on either listener")
     for address in [f"-b {release.host}", ""]:

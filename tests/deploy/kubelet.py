@@ -112,7 +112,7 @@ class Kubelet:
         project(directory, f"..{source['metadata']['resourceVersion']}", files)
         return directory
 
-    def value_from(self, pod: Object, source: Object) -> str:
+    def value_from(self, pod: Object, source: Object) -> str | None:
         metadata = pod["metadata"]
         match source:
             case {"fieldRef": {"fieldPath": "metadata.name"}}:
@@ -124,6 +124,8 @@ class Kubelet:
             case {"resourceFieldRef": {"resource": "requests.cpu" | "limits.cpu" as resource, "divisor": "1"}}:
                 cpu = pod["spec"]["containers"][0]["resources"][resource.removesuffix(".cpu")]["cpu"]
                 return str(math.ceil(float(cpu.replace("m", "e-3"))))
+            case {"configMapKeyRef": {"name": name, "key": key, "optional": True}}:
+                return self.maps.get((metadata["namespace"], name), {}).get("data", {}).get(key)
             case {"secretKeyRef": {"name": name, "key": key}}:
                 return base64.b64decode(self.secrets[metadata["namespace"], name]["data"][key]).decode()
         raise NotImplementedError(source)
@@ -136,13 +138,16 @@ class Kubelet:
         environment = {}
         assert spec["securityContext"]["readOnlyRootFilesystem"] and not pod["spec"]["enableServiceLinks"]
         for it in spec.get("env", []):
-            environment[it["name"]] = expand(it["value"]) if "value" in it else self.value_from(pod, it["valueFrom"])
+            value = expand(it["value"]) if "value" in it else self.value_from(pod, it["valueFrom"])
+            if value is not None:
+                environment[it["name"]] = value
         volumes = {it["name"]: str(self.volume(pod, it)) for it in pod["spec"]["volumes"]}
+        mounts = spec.get("volumeMounts", [])
         return Container(
             pod["metadata"]["name"],
             [*spec.get("command", image_command[:1]), *map(expand, spec["args"])],
             environment,
-            [(volumes[it["name"]], it["mountPath"], it.get("readOnly", False)) for it in spec["volumeMounts"]],
+            [(volumes[it["name"]], it["mountPath"], it.get("readOnly", False)) for it in mounts],
             security["runAsUser"],
             [security["runAsGroup"], security["fsGroup"]],
             security["seccompProfile"].get("localhostProfile"),

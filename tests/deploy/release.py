@@ -4,8 +4,8 @@ import functools
 from pathlib import Path
 from typing import Any
 
-from control import CHART, Object, helm
-from host import LOGS, Container, records, until
+from control import CHART, KUBECONFIG, Object, helm
+from host import LOGS, Container, records, run, until
 from kubelet import DNS_DELAY, Kubelet
 
 shared_kubelet = functools.cache(Kubelet)
@@ -28,9 +28,13 @@ class Release:
         helm("upgrade", "--install", self.namespace, chart, "--namespace", self.namespace, **self.values | changes)
         self.values |= changes
 
-    def check_log(self) -> str:
-        """Returns the log of the last container that checked an upgrade."""
-        return max(LOGS.glob(f"{self.name}-check.*")).read_text()
+    def rollback(self, revision: int) -> None:
+        """Returns to a revision. As in Helm, 0 is the one before the latest."""
+        run("helm", KUBECONFIG, "rollback", self.namespace, str(revision), "--namespace", self.namespace)
+
+    def check_log(self, pod: str = "check") -> str:
+        """Returns the log of the last container that checked an upgrade, or of another hook's pod."""
+        return max(LOGS.glob(f"{self.name}-{pod}.*")).read_text()
 
     def open_ports(self) -> set[int]:
         """Returns the ports that the NetworkPolicy opens to all peers."""

@@ -23,6 +23,17 @@
   {{- if and .spec.volumeClaimTemplates (ne (len .spec.volumeClaimTemplates) (len $disks)) }}
     {{- fail (printf "persistence.disks must stay %d, because a StatefulSet's volumes cannot change" (len .spec.volumeClaimTemplates)) }}
   {{- end }}
+  {{- if and .spec.replicas (include "millrace.mixesRevisions" $) }}
+    {{- /* Pod 0 is updated last, so a change that has not reached it can still be undone. */}}
+    {{- $running := lookup "v1" "Pod" $.Release.Namespace (print $name "-0") | default .spec.template }}
+    {{- $mounts := include "millrace.mounts" $ | fromYamlArray | toJson }}
+    {{- range $feature := list "sasl" "tls" }}
+      {{- $mount := printf `"mountPath":"/secrets/%s","name":%q` $feature $feature }}
+      {{- if ne (contains $mount $mounts) (contains $mount (toJson $running.spec.containers)) }}
+        {{- fail (printf "a rolling update cannot turn %s on or off: set updateStrategy=OnDelete, and then delete all pods at once" (upper $feature)) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
   {{- range untilStep $replicas (int .spec.replicas) 1 }}
     {{- if not (has (toString .) (toStrings $.Values.drained)) }}
       {{- fail (printf "replicas=%d removes node %d: run `millrace cluster drain %d --execute`, then list the id in the value `drained`" $replicas . .) }}
@@ -139,6 +150,11 @@
     {{- end }}
   {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* This is not empty if pods of this revision must work with those of the previous one. */}}
+{{- define "millrace.mixesRevisions" }}
+{{- if and (eq .Values.updateStrategy "RollingUpdate") (gt (int .Values.replicas) 1) (not (.Values.restore).enabled) }}true{{ end }}
 {{- end }}
 
 {{/* How a setting conflicts with the values `tls` and `sasl`, if it does. The argument is (list .Values KEY VALUE). */}}

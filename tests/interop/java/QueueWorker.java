@@ -1,6 +1,6 @@
 // A worker of a share group with KafkaShareConsumer. python/queues.py describes what it does. It also renews the lock of
 // each "slow" record once if BOOTSTRAP names one broker. With several, the 4.3.1 client can lose a renewal and stop
-// returning records (docs/SHARE_GROUPS.md).
+// returning records (docs/GROUPS.md).
 //
 // usage: QueueWorker BOOTSTRAP GROUP TOPIC ACQUIRE_MODE
 

@@ -4,27 +4,18 @@
 //! reassignment continues in the cluster if the command is interrupted.
 
 mod balance;
-pub(crate) mod disk;
-pub(crate) mod drained;
-mod load;
-pub(crate) mod moves;
-pub mod plan;
 mod recover;
 pub(crate) mod status;
-pub(crate) mod throttle;
-pub(crate) mod usage;
 mod votes;
 
 use clap::{Args, Subcommand};
 use millrace_net::messages::unregister_broker::UnregisterBrokerRequest;
-use millrace_wire::TopicPartition;
 use serde_json::json;
 
-use super::cluster::Cluster;
 use super::error::{CliError, check};
 use super::{Common, Serve, output};
-use moves::Execution;
-use plan::{Assignment, Host};
+use crate::placement::moves::Execution;
+use crate::placement::{disk, drained, usage};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -143,33 +134,6 @@ impl Brokers {
             Some(Action::Leave { broker, common }) => leave(&common, broker),
         }
     }
-}
-
-/// Returns the registered brokers, and the assignment of every partition once the
-/// reassignments in progress have finished.
-pub(crate) fn replicas_of(cluster: &mut Cluster) -> Result<(Vec<Host>, Vec<Assignment>), CliError> {
-    let moving = moves::in_flight(cluster)?;
-    let metadata = cluster.metadata(None)?;
-    let hosts = cluster.bootstrap.describe_cluster()?.brokers.into_iter();
-    let hosts = hosts.map(|broker| Host {
-        id: broker.broker_id,
-        rack: broker.rack,
-        is_up: !broker.is_fenced,
-    });
-
-    let mut assignments = Vec::new();
-    for topic in metadata.topics {
-        let name = topic.name.unwrap_or_default();
-        for partition in topic.partitions {
-            let index = partition.partition_index;
-            let replicas = match moving.get(&TopicPartition::new(name.clone(), index)) {
-                Some(reassignment) => reassignment.to.clone(),
-                None => partition.replica_nodes,
-            };
-            assignments.push(Assignment { topic: name.clone(), partition: index, replicas });
-        }
-    }
-    Ok((hosts.collect(), assignments))
 }
 
 /// Unregisters a stopped broker that has no replicas, after removing it from the voters.

@@ -16,13 +16,15 @@ use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
 use millrace_text::{format_timestamp, host_and_port, version};
 use serde_json::{Value, json};
 
-use crate::brokers::{status, usage};
+use crate::brokers::status;
 use crate::cluster::Cluster;
 use crate::config::{self, Resource, SOURCE_TOPIC};
 use crate::doctor::probe::{Pending, Probe, ProbeOptions};
 use crate::doctor::snapshot::{ClusterState, Outcome, Snapshot};
 use crate::error::CliError;
-use crate::partition::{move_json, partitions_json};
+use crate::partition::partitions_json;
+use crate::placement::moves::move_json;
+use crate::placement::usage;
 use crate::progress::Progress;
 use crate::redact::{self, HIDDEN};
 use crate::{Common, acl, doctor, feature, files, group, now_ms, output, quota};

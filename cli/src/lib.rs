@@ -39,6 +39,7 @@ mod offsets;
 mod outage;
 mod output;
 mod partition;
+mod placement;
 mod produce;
 mod profile;
 mod progress;
@@ -62,9 +63,9 @@ use millrace_replication::config_key::ConfigTables;
 use millrace_text::units::Unit;
 use millrace_text::{redact, version};
 
-pub use brokers::plan;
 use connection::Common;
 use error::CliError;
+pub use placement::plan;
 
 const EXAMPLES: &str = "\
 Examples:

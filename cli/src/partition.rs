@@ -1,6 +1,6 @@
 //! `millrace partition` lists and moves single partitions, and elects their leaders.
 
-pub(crate) mod elect;
+mod elect;
 pub(crate) mod reassign;
 mod replicate;
 
@@ -11,13 +11,13 @@ use millrace_replication::ResourceType;
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
-use crate::brokers::moves;
-use crate::brokers::plan::Move;
-use crate::brokers::throttle::{self, Throttle};
-use crate::brokers::usage::Sizes;
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::offsets::{LATEST, offsets};
+use crate::placement::moves::{self, move_json};
+use crate::placement::plan::Move;
+use crate::placement::throttle::{self, Throttle};
+use crate::placement::usage::Sizes;
 use crate::selector::{Partitions, SELECTOR, Selector, indexes, select};
 use crate::start::Start;
 use crate::{Common, byte_rate};
@@ -158,16 +158,6 @@ fn partition_json(key: &TopicPartition, state: &MetadataResponsePartition) -> Va
         "leader_epoch": state.leader_epoch,
         "replicas": state.replica_nodes,
         "isr": state.isr_nodes,
-    })
-}
-
-/// The fields are those of the plan that `cluster balance` prints.
-pub(crate) fn move_json(Move { from, to }: &Move) -> Value {
-    json!({
-        "topic": from.topic,
-        "partition": from.partition,
-        "replicas": from.replicas,
-        "new replicas": to,
     })
 }
 

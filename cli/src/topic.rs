@@ -20,13 +20,13 @@ use millrace_replication::ResourceType;
 use millrace_replication::config_key::ConfigTables;
 use serde_json::{Value, json};
 
-use super::brokers::moves::{Execution, Wait};
 use super::cluster::{Cluster, node_of};
 use super::config::{self, Resource};
 use super::error::{CliError, Failures, check};
 use super::offsets::{EARLIEST, LATEST, available_offsets};
 use super::output::{self, objects, table};
 use super::partition::reassign;
+use super::placement::moves::{Execution, Wait};
 use super::selector::indexes;
 use super::settings::KnownSettings;
 use super::{Common, key_value};

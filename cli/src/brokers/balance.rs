@@ -6,14 +6,15 @@ use indicatif::HumanBytes;
 use millrace_balance::Load;
 use serde_json::{Value, json};
 
-use super::load::Measurements;
-use super::moves::{self, Execution, Wait};
-use super::plan::{self, Assignment, Host, Proposal};
-use super::{disk, drained, replicas_of, votes};
+use super::votes;
 use crate::Common;
 use crate::cluster::{Cluster, is_same_node};
 use crate::error::CliError;
 use crate::output::{self, Output};
+use crate::placement::load::Measurements;
+use crate::placement::moves::{self, Execution, Wait, replicas_of};
+use crate::placement::plan::{self, Assignment, Host, Proposal};
+use crate::placement::{disk, drained, usage};
 
 /// Plans to even out the running brokers, and does so with `--execute`.
 pub(super) fn balance(
@@ -69,7 +70,7 @@ pub(super) fn balance_disks(common: &Common, execute: bool) -> Result<(), CliErr
     let mut by_source: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (&broker, dirs) in &measurements.dirs {
         let proposal = plan::balance_disks(dirs);
-        let sizes: Vec<_> = dirs.iter().map(disk::current_replicas).collect();
+        let sizes: Vec<_> = dirs.iter().map(usage::current_replicas).collect();
         for planned in &proposal.moves {
             // In this plan, a partition's only replica id is the index of its log directory.
             let source = planned.from.replicas[0] as usize;

@@ -10,10 +10,10 @@ use millrace_net::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use millrace_quorum::VOTERS_MAX;
 use millrace_wire::Uuid;
 
-use super::drained;
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
 use crate::output::Output;
+use crate::placement::drained;
 use crate::{Common, output};
 
 /// How long a reply from the controller may take. A broker holds the request while there is no controller.

@@ -10,9 +10,9 @@ use millrace_wire::TopicPartition;
 
 use super::report::Report;
 use super::snapshot::ClusterState;
-use crate::brokers::throttle::REPLICAS;
 use crate::config::min_isr;
 use crate::group::overtaken::{self, LogStarts};
+use crate::placement::throttle::REPLICAS;
 use crate::transaction::producers::OpenTransaction;
 
 /// Reports each partition's worst problem with its leader or ISR, and any lack of redundancy.

@@ -10,8 +10,8 @@ use millrace_text::{format_timestamp, host_and_port};
 
 use super::report::Report;
 use super::snapshot::{ClusterState, Identity, Snapshot};
-use crate::brokers::disk::current_replicas;
 use crate::brokers::status::silence_ms;
+use crate::placement::usage::current_replicas;
 use crate::selector::group_by;
 
 const DISK_CHECKS: &[Check] = &[Check::LogDirOffline, Check::DiskFull, Check::DiskLow];

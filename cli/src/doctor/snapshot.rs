@@ -16,13 +16,14 @@ use millrace_wire::TopicPartition;
 
 use super::faults;
 use super::probe::{Pending, Probe};
-use crate::brokers::plan::Move;
-use crate::brokers::{moves, status, throttle, usage};
+use crate::brokers::status;
 use crate::cluster::is_same_node;
 use crate::config::{self, MIN_ISR, TopicSettings};
 use crate::error::CliError;
 use crate::group;
 use crate::group::overtaken::{self, Commit, LogStarts};
+use crate::placement::plan::Move;
+use crate::placement::{moves, throttle, usage};
 use crate::selector::{Partitions, flatten, select};
 use crate::transaction::producers::{OpenTransaction, open_transactions};
 

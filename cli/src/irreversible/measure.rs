@@ -5,11 +5,11 @@ use millrace_net::messages::list_offsets::{
 };
 use millrace_wire::TopicPartition;
 
-use crate::brokers::usage::Sizes;
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::offsets::{EARLIEST, EARLIEST_LOCAL, LATEST, offsets};
 use crate::output::grouped;
+use crate::placement::usage::Sizes;
 use crate::selector::{flatten, indexes};
 
 /// With this replica id, any replica serves ListOffsets.

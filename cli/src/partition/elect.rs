@@ -1,26 +1,18 @@
 //! `millrace partition elect` changes the leaders of partitions.
 
-use std::collections::BTreeSet;
-
 use clap::Args;
 use millrace_net::ErrorCode;
-use millrace_net::messages::elect_leaders::{
-    ElectLeadersRequest, ReplicaElectionResult, TopicPartitions,
-};
 use millrace_wire::TopicPartition;
 use serde_json::json;
 
 use super::partitions_json;
 use super::reassign::check_not_moving;
-use crate::brokers::moves;
-use crate::brokers::plan::{Assignment, Move};
 use crate::cluster::Cluster;
 use crate::error::{CliError, Failures, check};
-use crate::selector::{Partitions, SELECTOR, Selector, group_by_topic, select};
+use crate::placement::plan::{Assignment, Move};
+use crate::placement::{elections, moves};
+use crate::selector::{Partitions, SELECTOR, Selector, select};
 use crate::{Common, irreversible};
-
-/// One request names at most this many partitions, because a controller limits the records of one change.
-const ELECTIONS_MAX: usize = 1_000;
 
 #[derive(Debug, Args)]
 pub struct Elect {
@@ -66,7 +58,8 @@ impl Elect {
 
         let mut rows = Vec::new();
         let mut failures = Failures::default();
-        for topic in request(&mut cluster, Some(partitions.into_keys().collect()), self.unclean)? {
+        let selected = partitions.into_keys().collect();
+        for topic in elections::request(&mut cluster, Some(selected), self.unclean)? {
             for result in &topic.partition_result {
                 if result.error_code == ErrorCode::ElectionNotNeeded.code() {
                     continue;
@@ -109,36 +102,4 @@ fn prefer(cluster: &mut Cluster, partitions: &Partitions, leader: i32) -> Result
         moves.push(Move { from, to });
     }
     moves::submit(cluster, &moves, |planned| Some(planned.to.clone()))
-}
-
-/// Requests a preferred or an unclean election for some or all partitions.
-pub(crate) fn request(
-    cluster: &mut Cluster,
-    partitions: Option<BTreeSet<TopicPartition>>,
-    is_unclean: bool,
-) -> Result<Vec<ReplicaElectionResult>, CliError> {
-    let by_topic = |chunk: &[TopicPartition]| {
-        let topics = group_by_topic(chunk.to_vec());
-        Some(topics.map(|(topic, partitions)| TopicPartitions { topic, partitions }).collect())
-    };
-    let selections = match partitions {
-        Some(partitions) => {
-            Vec::from_iter(partitions).chunks(ELECTIONS_MAX).map(by_topic).collect()
-        }
-        // A request without a list applies to all partitions.
-        None => vec![None],
-    };
-
-    let mut results = Vec::new();
-    for topic_partitions in selections {
-        let request = ElectLeadersRequest {
-            election_type: is_unclean.into(),
-            topic_partitions,
-            timeout_ms: 30_000,
-        };
-        let response = cluster.bootstrap.call(&request)?;
-        check("leader election", response.error_code, None)?;
-        results.extend(response.replica_election_results);
-    }
-    Ok(results)
 }

@@ -8,11 +8,11 @@ use clap::{ArgGroup, Args};
 use millrace_wire::TopicPartition;
 use serde_json::Value;
 
-use crate::brokers::disk;
-use crate::brokers::moves::{self, Execution, Wait};
-use crate::brokers::plan::{Assignment, Move};
 use crate::cluster::Cluster;
 use crate::error::CliError;
+use crate::placement::disk;
+use crate::placement::moves::{self, Execution, Wait};
+use crate::placement::plan::{Assignment, Move};
 use crate::selector::{Partitions, SELECTOR, Selector, flatten, group_by_topic, select};
 use crate::{Common, config, files, output};
 

@@ -7,10 +7,11 @@ use millrace_replication::controller::is_internal_topic;
 use millrace_replication::placement::{Availability, Node, Placer, is_nearly_full};
 use millrace_wire::TopicPartition;
 
-use crate::brokers::plan::{Assignment, Move};
-use crate::brokers::{drained, replicas_of, usage};
 use crate::cluster::Cluster;
 use crate::error::CliError;
+use crate::placement::moves::replicas_of;
+use crate::placement::plan::{Assignment, Move};
+use crate::placement::{drained, usage};
 use crate::selector::Partitions;
 
 /// Returns the moves that give each of one topic's partitions `factor` replicas.

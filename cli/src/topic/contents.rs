@@ -8,10 +8,10 @@ use millrace_text::format_timestamp;
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
-use crate::brokers::usage::Sizes;
 use crate::cluster::Cluster;
 use crate::offsets::first_timestamps;
 use crate::output::Output;
+use crate::placement::usage::Sizes;
 use crate::selector::indexes;
 
 /// What a partition or a topic holds. A figure is missing if the user may not see it.

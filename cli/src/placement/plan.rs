@@ -10,8 +10,8 @@ use millrace_replication::BrokerId;
 use millrace_replication::placement::Availability;
 use millrace_wire::TopicPartition;
 
-use super::disk::{current_replicas, future_replicas};
 pub use super::load::Measurements;
+use super::usage::{current_replicas, future_replicas};
 
 /// A broker that may hold replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,12 +62,12 @@ pub struct Proposal {
     /// The moves, by topic and partition.
     pub moves: Vec<Move>,
     /// The bytes that they copy.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// The load of each broker before and after them.
-    pub(super) loads: BTreeMap<i32, (Load, Load)>,
-    pub(super) obstacles: Vec<Obstacle>,
+    pub(crate) loads: BTreeMap<i32, (Load, Load)>,
+    pub(crate) obstacles: Vec<Obstacle>,
     /// The brokers that would get more if their disks had room.
-    pub(super) short_of_space: Vec<i32>,
+    pub(crate) short_of_space: Vec<i32>,
 }
 
 /// Evens out replicas and leaders. Each partition gets at least `replicas_min` replicas if there
@@ -106,7 +106,7 @@ pub fn drain(
 }
 
 /// Evens out the log directories of one broker. Each acts as a broker whose id is its index.
-pub(super) fn balance_disks(dirs: &[DescribeLogDirsResult]) -> Proposal {
+pub(crate) fn balance_disks(dirs: &[DescribeLogDirsResult]) -> Proposal {
     let mut hosts = Vec::new();
     let mut measurements = Measurements::default();
     let mut assignments = Vec::new();

@@ -20,11 +20,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub struct Measurements {
     /// The online log directories of each broker that has responded.
-    pub(super) dirs: BTreeMap<i32, Vec<DescribeLogDirsResult>>,
+    pub(crate) dirs: BTreeMap<i32, Vec<DescribeLogDirsResult>>,
     /// The bytes per second that clients write and read at each partition's leader.
-    pub(super) traffic: BTreeMap<TopicPartition, u64>,
+    pub(crate) traffic: BTreeMap<TopicPartition, u64>,
     /// The replicas on failed disks of running brokers, in partitions that have a leader.
-    pub(super) failed: Vec<(TopicPartition, i32)>,
+    pub(crate) failed: Vec<(TopicPartition, i32)>,
 }
 
 struct Response {
@@ -35,7 +35,7 @@ struct Response {
 
 impl Measurements {
     /// Queries the running brokers concurrently.
-    pub(super) fn take(cluster: &mut Cluster) -> Result<Self, CliError> {
+    pub(crate) fn take(cluster: &mut Cluster) -> Result<Self, CliError> {
         let metadata = cluster.metadata(None)?;
         let mut measurements = Self::default();
         let mut leaders = BTreeMap::new();

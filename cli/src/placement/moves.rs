@@ -10,15 +10,16 @@ use millrace_net::messages::alter_partition_reassignments::{
 };
 use millrace_net::messages::list_partition_reassignments::ListPartitionReassignmentsRequest;
 use millrace_wire::TopicPartition;
+use serde_json::{Value, json};
 
-use super::plan::{Assignment, Move};
+use super::elections;
+use super::plan::{Assignment, Host, Move};
 use super::throttle::Throttle;
 use super::usage::Sizes;
 use crate::cluster::{Cluster, is_same_node};
 use crate::error::{CliError, Failures, check};
 use crate::outage::retry_for;
 use crate::output::{self, Output};
-use crate::partition::{elect, move_json};
 use crate::progress::Progress;
 use crate::selector::{flatten, group_by};
 use crate::{Common, byte_rate};
@@ -70,7 +71,7 @@ impl Execution {
     }
 
     /// Like [`Self::run`], for moves that have been printed.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         self,
         common: &Common,
         cluster: &mut Cluster,
@@ -111,7 +112,7 @@ impl Execution {
         // Elect the preferred leaders now instead of waiting for the controller's periodic check.
         let partitions = if wait == Wait::Own { Some(own) } else { None };
         let is_unclean = false;
-        elect::request(cluster, partitions, is_unclean)?;
+        elections::request(cluster, partitions, is_unclean)?;
         if count > 0 {
             output.note(&format!("{count} of {count} partitions moved"))?;
         }
@@ -119,7 +120,7 @@ impl Execution {
     }
 }
 
-pub(super) fn show(output: Output, moves: &[Move]) -> Result<(), CliError> {
+pub(crate) fn show(output: Output, moves: &[Move]) -> Result<(), CliError> {
     output.list(moves.iter().map(move_json).collect(), "nothing to move")
 }
 
@@ -256,4 +257,41 @@ pub(crate) fn list(cluster: &mut Cluster) -> Result<BTreeMap<TopicPartition, Mov
         }
     }
     Ok(moves)
+}
+
+/// Returns the registered brokers, and the assignment of every partition once the
+/// reassignments in progress have finished.
+pub(crate) fn replicas_of(cluster: &mut Cluster) -> Result<(Vec<Host>, Vec<Assignment>), CliError> {
+    let moving = in_flight(cluster)?;
+    let metadata = cluster.metadata(None)?;
+    let hosts = cluster.bootstrap.describe_cluster()?.brokers.into_iter();
+    let hosts = hosts.map(|broker| Host {
+        id: broker.broker_id,
+        rack: broker.rack,
+        is_up: !broker.is_fenced,
+    });
+
+    let mut assignments = Vec::new();
+    for topic in metadata.topics {
+        let name = topic.name.unwrap_or_default();
+        for partition in topic.partitions {
+            let index = partition.partition_index;
+            let replicas = match moving.get(&TopicPartition::new(name.clone(), index)) {
+                Some(reassignment) => reassignment.to.clone(),
+                None => partition.replica_nodes,
+            };
+            assignments.push(Assignment { topic: name.clone(), partition: index, replicas });
+        }
+    }
+    Ok((hosts.collect(), assignments))
+}
+
+/// The fields are those of the plan that `cluster balance` prints.
+pub(crate) fn move_json(Move { from, to }: &Move) -> Value {
+    json!({
+        "topic": from.topic,
+        "partition": from.partition,
+        "replicas": from.replicas,
+        "new replicas": to,
+    })
 }

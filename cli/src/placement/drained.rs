@@ -18,7 +18,7 @@ const SETTING: &str = "millrace.drained.nodes";
 
 /// Changes the list and returns it as it was. A failure is only a warning: an older controller does not know the
 /// setting, and does not add replicas either.
-pub(super) fn update(
+pub(crate) fn update(
     cluster: &mut Cluster,
     change: impl FnOnce(&mut BTreeSet<i32>),
 ) -> BTreeSet<i32> {
@@ -43,7 +43,7 @@ pub(crate) fn exclude(cluster: &mut Cluster, hosts: &mut [Host]) {
 }
 
 /// Returns the ids of the brokers that the cluster-wide setting marks as drained.
-pub(super) fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
+pub(crate) fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
     let resource = DescribeConfigsResource {
         resource_type: ResourceType::Broker.id(),
         resource_name: String::new(),
@@ -66,7 +66,7 @@ fn write(cluster: &mut Cluster, ids: &BTreeSet<i32>) -> Result<(), CliError> {
 }
 
 /// Sets a list setting of one broker or of the cluster. An empty list deletes the setting.
-pub(super) fn set_list(
+pub(crate) fn set_list(
     client: &mut Client,
     broker: Option<i32>,
     name: &str,

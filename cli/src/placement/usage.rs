@@ -9,7 +9,6 @@ use millrace_net::messages::describe_log_dirs::{
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
-use super::disk::current_replicas;
 use super::plan::Move;
 use crate::Common;
 use crate::cluster::Cluster;
@@ -42,7 +41,7 @@ pub(crate) fn dir_json(broker: i32, dir: &DescribeLogDirsResult) -> Value {
 }
 
 /// Prints the log directories. A broker that fails does not hide the others.
-pub(super) fn show(common: &Common) -> Result<(), CliError> {
+pub(crate) fn show(common: &Common) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let mut rows = Vec::new();
     let mut result = Ok(());
@@ -91,4 +90,29 @@ impl Sizes {
         let copied = planned.added().filter_map(|id| self.0.get(&key)?.get(&id)).sum();
         Some((copied, self.largest(&key)? * planned.added().count() as u64))
     }
+}
+
+/// Returns the sizes of the replicas that a directory serves.
+pub(crate) fn current_replicas(dir: &DescribeLogDirsResult) -> BTreeMap<TopicPartition, u64> {
+    let is_future = false;
+    replica_sizes(dir, is_future)
+}
+
+/// Returns the sizes of the replicas that are being copied into a directory.
+pub(crate) fn future_replicas(dir: &DescribeLogDirsResult) -> BTreeMap<TopicPartition, u64> {
+    let is_future = true;
+    replica_sizes(dir, is_future)
+}
+
+fn replica_sizes(dir: &DescribeLogDirsResult, is_future: bool) -> BTreeMap<TopicPartition, u64> {
+    let mut sizes = BTreeMap::new();
+    for topic in &dir.topics {
+        for partition in &topic.partitions {
+            if partition.is_future_key == is_future {
+                let replica = TopicPartition::new(topic.name.clone(), partition.partition_index);
+                sizes.insert(replica, partition.partition_size.max(0) as u64);
+            }
+        }
+    }
+    sizes
 }

@@ -14,7 +14,7 @@ use millrace_wire::TopicPartition;
 use serde_json::json;
 
 use super::drained::set_list;
-use super::usage::log_dirs;
+use super::usage::{current_replicas, future_replicas, log_dirs};
 use crate::Common;
 use crate::error::{CliError, check};
 use crate::output::{self, Output};
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// One request moves at most this many partitions.
 const MOVES_MAX: usize = 1_000;
 
-pub(super) struct Move {
+pub(crate) struct Move {
     pub replica: TopicPartition,
     pub bytes: u64,
     pub to: String,
@@ -39,7 +39,7 @@ struct Disks {
 }
 
 /// Plans to empty the log directory `path`. With `execute`, it cordons and empties it.
-pub(super) fn drain(
+pub(crate) fn drain(
     common: &Common,
     broker: i32,
     path: &str,
@@ -133,7 +133,7 @@ pub(crate) fn move_into(
 }
 
 /// Requests moves out of the log directory `from`, and waits until they have ended.
-pub(super) fn carry_out(
+pub(crate) fn carry_out(
     output: Output,
     client: &mut Client,
     from: &str,
@@ -141,31 +141,6 @@ pub(super) fn carry_out(
 ) -> Result<(), CliError> {
     moves.chunks(MOVES_MAX).try_for_each(|chunk| request(client, chunk))?;
     await_moves(client, from, moves, output).map(drop)
-}
-
-/// Returns the sizes of the replicas that a directory serves.
-pub(crate) fn current_replicas(dir: &DescribeLogDirsResult) -> BTreeMap<TopicPartition, u64> {
-    let is_future = false;
-    replica_sizes(dir, is_future)
-}
-
-/// Returns the sizes of the replicas that are being copied into a directory.
-pub(crate) fn future_replicas(dir: &DescribeLogDirsResult) -> BTreeMap<TopicPartition, u64> {
-    let is_future = true;
-    replica_sizes(dir, is_future)
-}
-
-fn replica_sizes(dir: &DescribeLogDirsResult, is_future: bool) -> BTreeMap<TopicPartition, u64> {
-    let mut sizes = BTreeMap::new();
-    for topic in &dir.topics {
-        for partition in &topic.partitions {
-            if partition.is_future_key == is_future {
-                let replica = TopicPartition::new(topic.name.clone(), partition.partition_index);
-                sizes.insert(replica, partition.partition_size.max(0) as u64);
-            }
-        }
-    }
-    sizes
 }
 
 impl Disks {

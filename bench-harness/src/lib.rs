@@ -34,6 +34,7 @@ pub mod headline;
 pub mod hosts;
 pub mod html;
 mod leash;
+mod machine;
 mod membership;
 pub mod perf;
 pub mod plot;

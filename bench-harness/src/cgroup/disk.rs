@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 
 use super::{Cgroup, Member, hierarchy_of};
-use crate::hosts::hardware::block_directory;
+use crate::machine::hardware::block_directory;
 
 /// A limit, which ends when it is dropped.
 #[derive(Debug)]

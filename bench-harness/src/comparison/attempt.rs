@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cgroup::PERIOD_US;
 use crate::hosts::Cluster;
-use crate::hosts::agent::Usage;
+use crate::machine::usage::Usage;
 use crate::run::bottleneck::{Bottleneck, Load};
 use crate::run::jvm::COMPILER_SHARE_MAX;
 use crate::run::result::{RunResult, State, Verdict};

@@ -12,7 +12,7 @@ use millrace_load::plan::{Pace, Plan};
 use super::NODES;
 use super::results::{Figure, Run};
 use crate::hosts::Cluster;
-use crate::hosts::agent::Usage;
+use crate::machine::usage::Usage;
 use crate::run::broker::Broker;
 use crate::run::result::Verdict;
 use crate::run::verdict::{state, verdict};

@@ -9,7 +9,7 @@ use super::NODES;
 use super::cases::{Arm, Case, Method};
 use crate::comparison::attempt::Attempt;
 use crate::figures::Figures;
-use crate::hosts::agent::Usage;
+use crate::machine::usage::Usage;
 use crate::plot::bars::{BarChart, label};
 use crate::report::figures_table;
 use crate::run::result::{State, Verdict};

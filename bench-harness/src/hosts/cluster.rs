@@ -13,8 +13,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Deployment;
-use super::agent::{Request, Setup, Usage};
-use super::hardware::Hardware;
+use super::agent::{Request, Setup};
+use crate::machine::hardware::Hardware;
+use crate::machine::usage::Usage;
 use crate::membership::{cluster_metadata, has_nodes};
 use crate::run::Target;
 use crate::targets::node::{Endpoint, Node, Product};

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use anyhow::Result;
 use millrace_load::plan::Plan;
 
-use super::hardware::{Devices, Hardware};
 use super::{Cluster, Deployment};
+use crate::machine::hardware::{Devices, Hardware};
 use crate::run::parts;
 use crate::targets::node::Product;
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::result::RunResult;
 use super::verdict::steady_mean;
-use crate::hosts::agent::Usage;
+use crate::machine::usage::Usage;
 use crate::units::bytes;
 
 /// The utilization from which a thread or a machine is saturated, in percent.
@@ -170,7 +170,7 @@ impl Bottleneck {
 mod tests {
     use super::*;
     use crate::cgroup::CpuUsage;
-    use crate::hosts::hardware::HostUse;
+    use crate::machine::hardware::HostUse;
 
     #[test]
     fn an_idle_generator_is_not_blamed_for_other_programs() {

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use super::watch::Watch;
 use crate::cgroup::CpuUsage;
-use crate::hosts::agent::Usage;
-use crate::hosts::hardware::{DeviceCounters, Devices};
+use crate::machine::hardware::{DeviceCounters, Devices};
+use crate::machine::usage::Usage;
 
 /// The counters of the target and its machine at one moment.
 struct Reading {

@@ -28,8 +28,8 @@ use super::outcome::RunStart;
 use super::result::{Integrity, Progress, RunResult};
 use super::shared::{HEAD_START_NS, spawn};
 use super::target::Target;
-use crate::hosts::Generators;
-use crate::hosts::hardware::Hardware;
+use crate::machine::hardware::Hardware;
+use crate::machine::remote::Generators;
 
 /// The reports that may wait for this process before the generators are blocked.
 const REPORTS_MAX: usize = 256;

@@ -9,7 +9,7 @@ use super::broker::PARTITIONS_MAX;
 use super::injection::ManagedServer;
 use super::protocol::Protocol;
 use super::watch::Watch;
-use crate::hosts::Generators;
+use crate::machine::remote::Generators;
 use crate::security::Security;
 
 /// A broker and its connection settings.

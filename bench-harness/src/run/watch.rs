@@ -10,7 +10,7 @@ use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
 use super::injection::ManagedServer;
-use crate::hosts::hardware::Devices;
+use crate::machine::hardware::Devices;
 
 /// Monitors the processes of one or more nodes, and their descendants.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use millrace_load::plan::Plan;
 use serde::{Deserialize, Serialize};
 
-use crate::hosts::hardware::{Devices, Hardware};
+use crate::machine::hardware::{Devices, Hardware};
 use crate::run::recorder::{Bucket, Counts, histogram};
 use crate::run::result::RunResult;
 use crate::run::{Target, run};

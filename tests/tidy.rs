@@ -201,13 +201,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
+    ("tests/skip", &[]),
     ("tests/world", &["millrace-io", "millrace-tls"]),
     (
         "tests/sim",
         &[
             "millrace-authorizer",
+            "millrace-balance",
             "millrace-broker",
-            "millrace-cli",
             "millrace-codegen",
             "millrace-coordinator",
             "millrace-engine",

@@ -1,8 +1,6 @@
-//! Moves replicas, leaders and votes with the plans and the requests of the command line.
+//! Moves replicas, leaders and votes with the planner and the requests of the command line.
 
-use std::collections::BTreeSet;
-
-use millrace_cli::plan::{self, Assignment, Host, Measurements, Move};
+use millrace_balance::{Cluster, Goal, Node, Partition, Role, Scope};
 use millrace_net::ErrorCode;
 use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
 use millrace_net::messages::alter_partition_reassignments::{
@@ -10,7 +8,7 @@ use millrace_net::messages::alter_partition_reassignments::{
 };
 use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 use millrace_net::messages::remove_raft_voter::RemoveRaftVoterRequest;
-use millrace_replication::ResourceType;
+use millrace_replication::{BrokerId, ResourceType};
 
 use super::admin::unless;
 use super::site::{Side, Site};
@@ -18,6 +16,19 @@ use super::{Checked, Run, TIERED};
 use crate::cluster::node::id_of;
 
 const DRAINED_NODES: &str = "millrace.drained.nodes";
+
+/// A partition and its replicas, with the preferred leader first.
+#[derive(Clone)]
+struct Assignment {
+    topic: String,
+    partition: i32,
+    replicas: Vec<i32>,
+}
+
+struct Move {
+    from: Assignment,
+    to: Vec<i32>,
+}
 
 impl Run {
     /// Removes a random node's replicas and vote, lets the clients work, and gives both back.
@@ -30,15 +41,9 @@ impl Run {
             quorum.and_then(|quorum| quorum.voters().all.iter().find(|voter| voter.id == id));
         let voter_directory_id = voter.expect("all nodes of a healthy cluster vote").directory_id;
 
-        let host = |index| Host { id: id_of(index).0, rack: None, is_up: true };
-        let hosts: Vec<_> = (0..self.site.node_count()).map(host).collect();
-        let unmeasured = Measurements::default();
-
         self.site.maybe_inject_fault();
         self.site.configure(ResourceType::Broker, "", &[(DRAINED_NODES, &id.to_string())])?;
-        let proposal =
-            plan::drain(&hosts, &self.site.placements(), &unmeasured, &BTreeSet::new(), id.0);
-        self.site.reassign(&proposal.moves)?;
+        self.site.reassign(&self.site.plan(Some(node)))?;
 
         let request =
             RemoveRaftVoterRequest { cluster_id: None, voter_id: id.0, voter_directory_id };
@@ -48,8 +53,7 @@ impl Run {
 
         self.work()?;
 
-        let proposal = plan::balance(&hosts, &self.site.placements(), &unmeasured, hosts.len());
-        self.site.reassign(&proposal.moves)?;
+        self.site.reassign(&self.site.plan(None))?;
         self.site.configure(ResourceType::Broker, "", &[(DRAINED_NODES, "")])?;
         let request = AddRaftVoterRequest {
             cluster_id: None,
@@ -78,6 +82,37 @@ impl Site {
 
         let request = ElectLeadersRequest { topic_partitions: None, ..Default::default() };
         self.call(Side::Main, TIERED, &request, 2).map(drop)
+    }
+
+    /// Plans to drain the node that is `leaving`, or else to give every node a replica of everything.
+    fn plan(&self, leaving: Option<usize>) -> Vec<Move> {
+        let mut placements = self.placements();
+        placements.sort_by(|a, b| a.topic.cmp(&b.topic));
+
+        let mut cluster = Cluster::default();
+        cluster.nodes.extend((0..self.node_count()).map(|index| Node::new(id_of(index))));
+        for (topic, of_topic) in placements.chunk_by(|a, b| a.topic == b.topic).enumerate() {
+            for assignment in of_topic {
+                let replicas = assignment.replicas.iter().copied().map(BrokerId).collect();
+                cluster.partitions.push(Partition { topic, replicas, ..Partition::default() });
+            }
+        }
+
+        let goal = match leaving {
+            Some(node) => {
+                cluster.nodes[node].role = Role::Leaving;
+                Goal { scope: Scope::Drain, replicas_min: 1, is_manual: true }
+            }
+            None => {
+                Goal { scope: Scope::Balance, replicas_min: self.node_count(), is_manual: true }
+            }
+        };
+        let plan = millrace_balance::plan(&cluster, goal);
+        let moves = plan.moves.iter().map(|planned| Move {
+            from: placements[planned.partition].clone(),
+            to: planned.to.iter().map(|id| id.0).collect(),
+        });
+        moves.collect()
     }
 
     fn placements(&self) -> Vec<Assignment> {

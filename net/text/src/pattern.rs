@@ -5,6 +5,12 @@ use regex::{Regex, RegexBuilder};
 /// The size limit of a compiled pattern from a trusted source. It is the `regex` crate's default.
 pub const DEFAULT_COMPILED_BYTES_MAX: usize = 10 << 20;
 
+/// The crate also applies a size limit to the reversed automaton, which is up to this many times as
+/// large for Unicode classes.
+const REVERSED_FACTOR: usize = 4;
+/// The bytes of cached states that a pattern for names may keep on each thread that uses it.
+const CACHE_BYTES_MAX: usize = 64 << 10;
+
 /// The reason why a pattern cannot be compiled, in one line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -33,8 +39,14 @@ pub fn compile_anchored(pattern: &str, compiled_bytes_max: usize) -> Result<Rege
     // An invalid pattern such as `a)|(b` would become valid in parentheses, and escape the anchors.
     check_syntax(pattern)?;
 
-    let anchored = format!(r"\A(?:{pattern})\z");
-    Ok(RegexBuilder::new(&anchored).size_limit(compiled_bytes_max).build()?)
+    compile(&format!(r"\A(?:{pattern})\z"), compiled_bytes_max)
+}
+
+/// Compiles a pattern for short texts, such as names, with bounded memory.
+pub fn compile(pattern: &str, compiled_bytes_max: usize) -> Result<Regex, PatternError> {
+    let mut builder = RegexBuilder::new(pattern);
+    builder.size_limit(compiled_bytes_max.saturating_mul(REVERSED_FACTOR));
+    Ok(builder.dfa_size_limit(CACHE_BYTES_MAX).build()?)
 }
 
 #[cfg(test)]
@@ -54,5 +66,12 @@ mod tests {
         let error = compile_anchored("a)|(b", DEFAULT_COMPILED_BYTES_MAX).unwrap_err();
 
         assert_eq!(error.to_string(), "unopened group");
+    }
+
+    #[test]
+    fn pattern_that_fits_is_not_refused_for_its_reversed_automaton() {
+        // Each repetition takes about 17 kB, and 50 kB when reversed.
+        assert!(compile_anchored(r"\w{55}", 1 << 20).is_ok());
+        assert!(compile_anchored(r"\w{100}", 1 << 20).is_err());
     }
 }

@@ -6,7 +6,7 @@ use millrace_replication::controller::mirror::MANAGED;
 use millrace_replication::record::ConfigRecord;
 use millrace_replication::{ConfigResource, Image, Record};
 use millrace_text::pattern::{PatternError, check_syntax};
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 use serde::{Deserialize, Serialize};
 
 use crate::MirrorError;
@@ -157,8 +157,8 @@ fn alternation(pattern: &str) -> String {
 fn compile(pattern: &str) -> Result<Regex, MirrorError> {
     // Earlier versions stored patterns such as `a)|(b`, which `compile_anchored` would refuse.
     let anchored = format!("^(?:{})$", alternation(pattern));
-    let regex = RegexBuilder::new(&anchored).size_limit(COMPILED_BYTES_MAX).build();
-    regex.map_err(|error| invalid_pattern(pattern, &error.into()))
+    let regex = millrace_text::pattern::compile(&anchored, COMPILED_BYTES_MAX);
+    regex.map_err(|error| invalid_pattern(pattern, &error))
 }
 
 fn invalid_pattern(pattern: &str, error: &PatternError) -> MirrorError {

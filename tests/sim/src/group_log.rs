@@ -135,9 +135,7 @@ pub fn deleted_groups<M>(ops: &[Op<M>], held: &[Appended]) -> Vec<DeletedGroup> 
         // An append has its batch header in a chunk of its own. A write with a single chunk repeats
         // old batches during startup.
         let is_append = chunks.len() > 1;
-        let names_group = |chunk: &Bytes| {
-            chunk.windows(GROUP_ID_PREFIX.len()).any(|window| window == GROUP_ID_PREFIX)
-        };
+        let names_group = |chunk: &Bytes| memchr::memmem::find(chunk, GROUP_ID_PREFIX).is_some();
         if is_append && chunks.iter().any(names_group) {
             let bytes = chunks.concat();
             deleted.extend(BatchIter::new(&bytes).filter_map(|batch| group_deleted_by(&batch)));

@@ -187,8 +187,7 @@ pub fn turn_markers<M>(world: &World<M>, ops: &mut [Op<M>]) {
         }
 
         for chunk in chunks {
-            let Some(position) = chunk.windows(ABORT.len()).position(|window| window == ABORT)
-            else {
+            let Some(position) = memchr::memmem::find(chunk, &ABORT[..]) else {
                 continue;
             };
             let mut bytes = chunk.to_vec();

@@ -10,7 +10,7 @@ use millrace_engine::{
 /// The largest decompressed size of a batch.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// A value is generated and checked this many bytes at a time.
+/// A value is generated this many bytes at a time.
 const WORD_BYTES: usize = 8;
 
 /// Identifies a record by its producer and its sequence number.
@@ -27,13 +27,13 @@ impl RecordId {
     ///
     /// `length` is the size in bytes and must be at least 8.
     pub fn value(self, length: usize) -> Vec<u8> {
-        let mut value = Vec::with_capacity(length + WORD_BYTES);
-        value.extend_from_slice(&self.producer.to_be_bytes());
-        value.extend_from_slice(&self.number.to_be_bytes());
-
-        while value.len() < length {
-            value.extend_from_slice(&self.filler(value.len()));
+        let mut words = vec![[0; WORD_BYTES]; length.div_ceil(WORD_BYTES).max(1)];
+        for (index, word) in words.iter_mut().enumerate() {
+            *word = self.filler(index * WORD_BYTES);
         }
+        words[0] = (u64::from(self.producer) << 32 | u64::from(self.number)).to_be_bytes();
+
+        let mut value = words.into_flattened();
         value.truncate(length);
         value
     }
@@ -46,14 +46,13 @@ impl RecordId {
         };
         let id = Self { producer: word(0)?, number: word(4)? };
 
-        let mut words =
-            value[WORD_BYTES..].chunks(WORD_BYTES).zip((WORD_BYTES..).step_by(WORD_BYTES));
-        match words.find(|(word, position)| **word != id.filler(*position)[..word.len()]) {
-            None => Ok(id),
-            Some((_, position)) => {
-                Err(format!("{id:?} is corrupt from byte {position} of {} on", value.len()))
-            }
+        let expected = id.value(value.len());
+        if value == expected {
+            return Ok(id);
         }
+
+        let position = value.iter().zip(&expected).take_while(|(a, b)| a == b).count();
+        Err(format!("{id:?} is corrupt from byte {position} of {} on", value.len()))
     }
 
     /// Returns the filler word at a position of the value.

@@ -41,13 +41,13 @@ impl Trace {
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
 
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            let word = u64::from_le_bytes(word.try_into().expect("chunks of eight"));
+        let (words, remainder) = bytes.as_chunks();
+        for word in words {
+            let word = u64::from_le_bytes(*word);
             // This is cheaper than `number`. One multiplication per word detects a difference.
             self.hash = (self.hash ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
         }
-        for &byte in words.remainder() {
+        for &byte in remainder {
             self.number(u64::from(byte));
         }
     }

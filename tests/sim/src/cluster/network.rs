@@ -219,9 +219,7 @@ impl Network {
         if now >= self.corrupt_until[from] {
             return Ok(bytes);
         }
-        let Some(position) =
-            bytes.windows(FIRST_RECORD.len()).position(|window| window == FIRST_RECORD)
-        else {
+        let Some(position) = memchr::memmem::find(&bytes, &FIRST_RECORD) else {
             return Ok(bytes);
         };
 

@@ -26,15 +26,10 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Waits for the response, and retries while the store is unavailable.
-    pub(crate) async fn response(self) -> Result<StoreResponse> {
-        self.response_with_retries(&RETRY_MS).await
-    }
-
-    /// Like [`Self::response`], with one retry for each pause. Jitter shortens a pause by up to
-    /// half.
-    async fn response_with_retries(mut self, pauses_ms: &[u64]) -> Result<StoreResponse> {
-        let mut pauses = pauses_ms.iter();
+    /// Waits for the response, and retries while the store is unavailable. Jitter shortens a
+    /// pause by up to half.
+    pub(crate) async fn response(mut self) -> Result<StoreResponse> {
+        let mut pauses = RETRY_MS.iter();
         loop {
             let Ok(Value::Stored(result)) = (&mut self.attempt).await else {
                 unreachable!("a store operation completes with a store result")
@@ -142,13 +137,13 @@ impl Io {
         }
     }
 
-    /// Deletes objects in bulk. Stores without that operation reject it in many ways, so after any
-    /// failure the objects are deleted singly, which also shows the cause for each.
+    /// Deletes objects in bulk. Stores without that operation reject it in many ways, so after a
+    /// rejection or the last retry the objects are deleted singly, which also shows each cause.
     pub(crate) async fn delete(&self, keys: &[String]) -> Result<()> {
         for group in keys.chunks(BULK_KEYS_MAX) {
             if group.len() > 2 {
                 let bulk = self.call("", StoreAction::DeleteMany(group.to_vec()));
-                if bulk.response_with_retries(&[]).await.is_ok() {
+                if bulk.response().await.is_ok() {
                     continue;
                 }
             }

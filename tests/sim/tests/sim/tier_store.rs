@@ -1,7 +1,9 @@
 //! Tiered storage with a store that refuses requests, loses objects or is outdated, and its costs.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use millrace_engine::{BatchBuilder, BatchSpec, Offset};
-use millrace_io::StoreErrorKind::{ConditionFailed, Rejected};
+use millrace_io::StoreErrorKind::{ConditionFailed, Rejected, Unavailable};
 use millrace_io::{Condition, StoreAction};
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
@@ -47,6 +49,26 @@ fn topics_are_deleted_from_a_store_without_bulk_deletion() -> Checked {
     run.store.lock().refusal =
         Some(|request| matches!(request.action, StoreAction::DeleteMany(_)).then_some(Rejected));
     run.delete_topics()
+}
+
+#[test]
+fn a_throttled_bulk_deletion_is_retried_in_bulk() -> Checked {
+    static WAS_THROTTLED: AtomicBool = AtomicBool::new(false);
+
+    let mut run = filled(1)?;
+    let prefix = manifest(&run).prefix;
+    let keys = (0..2_000).map(|number| format!("{prefix}{number}"));
+    run.store.lock().objects.extend(keys.map(|key| (key, Default::default())));
+    run.store.lock().refusal = Some(|request| {
+        let StoreAction::DeleteMany(keys) = &request.action else { return None };
+        (keys.len() == 1_000 && !WAS_THROTTLED.swap(true, Ordering::Relaxed)).then_some(Unavailable)
+    });
+    let before = run.store.lock().requests;
+
+    run.delete_topics()?;
+    assert!(WAS_THROTTLED.load(Ordering::Relaxed));
+    assert!(run.store.lock().requests - before < 1_000);
+    Ok(())
 }
 
 #[test]

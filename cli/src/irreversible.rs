@@ -191,7 +191,7 @@ fn list_settings(
             let excess =
                 excess.and_then(|(topic, value)| measure::excess(cluster, topic, name, value));
             Some(match excess {
-                Some(excess) => format!("{warning}; that is now {excess}"),
+                Some(excess) => format!("{warning}; it now deletes {excess}"),
                 None => format!("{warning}; their number was not checked"),
             })
         });

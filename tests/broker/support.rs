@@ -112,15 +112,13 @@ pub(crate) fn backends() -> Vec<&'static str> {
 pub(crate) fn has_io_uring() -> bool {
     let is_available = millrace_uring::probe(millrace_uring::Backend::Uring).is_available;
     if !is_available {
-        assert!(std::env::var_os("CI").is_none(), "CI needs io_uring");
-        println!("skipped on io_uring, which is not available");
+        millrace_skip::skip("the test needs io_uring");
     }
     is_available
 }
 
 /// Reports why a test cannot run here, and returns `None`. In CI, it fails the test.
 fn skip<T>(reason: &str) -> Option<T> {
-    assert!(std::env::var_os("CI").is_none(), "{reason}");
-    println!("skipped: {reason}");
+    millrace_skip::skip(reason);
     None
 }

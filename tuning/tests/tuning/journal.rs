@@ -74,6 +74,8 @@ fn a_journal_that_another_user_could_have_supplied_is_refused() {
         write_journal(&journal, BACKLOG, "1");
         chown(&journal, SERVICE_USER, None).unwrap();
         assert_refused(&journal);
+    } else {
+        millrace_skip::skip("the test needs root to change the owner of a file");
     }
 }
 
@@ -89,6 +91,7 @@ fn apply_does_not_write_through_a_link_at_the_temporary_name() {
 #[test]
 fn root_rolls_back_but_writes_no_journal_in_the_directory_of_the_service_user() {
     if !geteuid().is_root() {
+        millrace_skip::skip("the test needs root to change the owner of a file");
         return;
     }
 

@@ -8,8 +8,7 @@ use millrace_tuning::{DiskSpeed, Kernel, MachineSpeed, PROBE_FILE, PROBE_STEPS, 
 #[test]
 fn probe_measures_everything_and_removes_its_files() {
     if !Kernel::here().has_uring {
-        assert!(std::env::var_os("CI").is_none(), "CI needs io_uring");
-        println!("skipped: the direct I/O probe needs io_uring, which is not available");
+        millrace_skip::skip("the test needs io_uring");
         return;
     }
 

@@ -269,7 +269,7 @@ impl Drop for TinyDisk {
 
 pub(crate) fn a_full_disk_is_no_space(backend: Backend) {
     let Some(disk) = TinyDisk::mount() else {
-        eprintln!("not run: mounting a tmpfs needs root");
+        millrace_skip::skip_even_in_ci("the test needs root to mount a tmpfs");
         return;
     };
 
@@ -358,7 +358,7 @@ pub(crate) fn background_read_leaves_page_cache_unchanged(backend: Backend) {
 
     let pages = |file: &FileRef| sys::cached_pages(handle(file).as_fd(), 0, LENGTH.into());
     let Ok(total_pages) = pages(&written) else {
-        eprintln!("not run: this kernel does not tell what is cached");
+        millrace_skip::skip_even_in_ci("the test needs cachestat, which Linux 6.5 has added");
         return;
     };
 
@@ -367,7 +367,9 @@ pub(crate) fn background_read_leaves_page_cache_unchanged(backend: Backend) {
             let advice = sys::Advice::Drop;
             sys::advise(handle(&written).as_fd(), 0, 0, advice).expect("advised");
             if pages(&written).expect("cachestat works") > total_pages / 10 {
-                eprintln!("not run: this filesystem does not forget");
+                millrace_skip::skip_even_in_ci(
+                    "the test needs a filesystem that evicts cached pages",
+                );
                 return;
             }
         }

@@ -6,8 +6,7 @@ use millrace_uring::{Backend, probe};
 pub(crate) fn can_run_on(backend: Backend) -> bool {
     let report = probe(backend);
     if !report.is_available {
-        assert!(std::env::var_os("CI").is_none(), "CI needs every backend: {}", report.reason);
-        eprintln!("not run: {}", report.reason);
+        millrace_skip::skip(&report.reason);
     }
     report.is_available
 }

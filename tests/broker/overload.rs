@@ -238,14 +238,34 @@ fn slow_senders_reserve_memory_for_the_bytes_that_have_arrived() {
     });
 }
 
+/// Fills the memory for slow senders and its queue with requests that never end.
+fn stall_senders(node: &Node) -> Vec<TcpStream> {
+    let frame = request_frame(&produce(plain(1_000_000)), PRODUCE_VERSION, 0, None);
+    let stalled = (0..300).map(|_| node.send_only(&frame[..20_000])).collect();
+    // The budget holds the first parts of 160 requests, and 10 whole ones.
+    wait_until("the stalled senders wait", || node.backpressure("request_memory") >= 120);
+    stalled
+}
+
 #[test]
 fn stalled_senders_do_not_block_other_producers() {
     let node = Node::with_topic("2", 1);
-    let frame = request_frame(&produce(plain(1_000_000)), PRODUCE_VERSION, 0, None);
-    let _stalled: Vec<_> = (0..300).map(|_| node.send_only(&frame[..20_000])).collect();
-    // The budget holds the first parts of 160 requests, and 10 whole ones.
-    wait_until("the stalled senders wait", || node.backpressure("request_memory") >= 120);
+    let mut running = node.fast_sender();
+    let _stalled = stall_senders(&node);
 
+    running.append(TOPIC, 0, plain(1_000_000));
+    node.connect().append(TOPIC, 0, plain(16_000));
+
+    let closed = node.broker.metric("millrace_connections_stalled_closed_total");
+    assert_eq!(closed, 0, "a producer waited until stalled senders were closed");
+}
+
+#[test]
+fn first_large_request_of_a_connection_overtakes_queued_stalled_senders() {
+    let node = Node::with_topic("2", 1);
+    let _stalled = stall_senders(&node);
+
+    // It looks like the others until it is read, so it waits for those that hold the memory.
     let mut connection = node.connect();
     connection.append(TOPIC, 0, plain(1_000_000));
     let closed = node.broker.metric("millrace_connections_stalled_closed_total");

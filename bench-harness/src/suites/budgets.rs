@@ -3,8 +3,9 @@
 //!
 //! The broker runs under callgrind with one shard and the epoll driver, because Valgrind does not
 //! fully support io_uring. The client waits until the broker sleeps before each step, so every step
-//! takes the same turns unless the CPU is saturated. Timers and occasional work, such as writing an
-//! index, add to some steps, so each count is the third lowest of all steps.
+//! takes the same turns. The broker's clocks stand still during a step, and advance equally between
+//! steps. Timers and occasional work, such as writing an index, add to some steps, so each count is
+//! the third lowest of all steps.
 
 mod callgrind;
 mod traffic;
@@ -15,6 +16,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use indicatif::ProgressBar;
+use millrace_io::{Now, WallMs};
 use serde::{Deserialize, Serialize};
 
 use self::callgrind::{Profiled, Totals, await_idle};
@@ -64,7 +66,11 @@ pub type Costs = BTreeMap<String, Cost>;
 
 /// The number of requests in a step of the cases that pipeline them.
 const PIPELINED: u32 = 16;
-const STEPS: usize = 60;
+const STEPS: u32 = 60;
+/// The brokers' time between two steps, in milliseconds.
+const STEP_MS: u32 = 10;
+/// The brokers' clocks stop this many milliseconds ahead, so that they do not go backwards.
+const LEAD_MS: u32 = 1_000;
 /// The rank of the reported step. The lowest may lack a turn that was attributed to the next step.
 const TYPICAL: usize = 2;
 /// A count may exceed its budget by this factor.
@@ -103,7 +109,15 @@ fn measure(
     }
 
     let mut steps = vec![Vec::new(); brokers.len()];
-    for _ in 0..STEPS {
+    let start = millrace_uring::sys::now();
+    for step in 0..STEPS {
+        let elapsed_ms = LEAD_MS + step * STEP_MS;
+        let mono = start.mono.plus_ms(elapsed_ms.into());
+        let wall = WallMs(start.wall.0 + i64::from(elapsed_ms));
+        for broker in &brokers {
+            broker.set_time(Now { mono, wall })?;
+        }
+
         match case {
             Case::Produce1 | Case::ProduceTls | Case::Replicate => traffic.produce(requests, 1),
             Case::Produce1000 => traffic.produce(1, 1000),

@@ -6,7 +6,7 @@
 //! `MILLRACE_` sets Millrace's own settings: `MILLRACE_SHARDS` is `millrace.shards`.
 
 /// Variables that are not broker settings. They configure the image's JVM or the clients.
-const NOT_CONFIGURATION: [&str; 15] = [
+const NOT_CONFIGURATION: [&str; 16] = [
     "KAFKA_GC_LOG_OPTS",
     "KAFKA_HEAP_OPTS",
     "KAFKA_HOME",
@@ -21,6 +21,7 @@ const NOT_CONFIGURATION: [&str; 15] = [
     "KAFKA_TOOLS_LOG4J_LOGLEVEL",
     "KAFKA_VERSION",
     "MILLRACE_BOOTSTRAP",
+    "MILLRACE_CLOCK_FILE",
     "MILLRACE_COMMAND_CONFIG",
 ];
 

@@ -79,7 +79,9 @@ impl<M: Send> Mesh<M> {
             stop_on_signals(stop.clone())?;
         }
         // This starts a thread, so it must come after the signals are blocked.
-        clock::calibrate_in_background();
+        if !sys::external_clock::attach()? {
+            clock::calibrate_in_background();
+        }
 
         let pool = BufferPool::new(config.read_pool_class_bytes);
         let helpers = Arc::new(Helpers::start(&config, &pool)?);

@@ -7,6 +7,7 @@
 //! uninitialized memory, and the clocks, which tests shift with libfaketime.
 
 mod connections;
+pub(crate) mod external_clock;
 mod page_cache;
 mod poll;
 mod process;
@@ -105,11 +106,20 @@ pub fn release_free_memory() {
 
 /// Reads a clock, in nanoseconds.
 pub(crate) fn clock(id: libc::clockid_t) -> u64 {
+    if let Some(time_ns) = external_clock::read(id) {
+        return time_ns;
+    }
+
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the length of the call.
     let result = unsafe { libc::clock_gettime(id, &raw mut time) };
     assert_eq!(result, 0, "clock {id} cannot be read");
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+    nanoseconds(time)
+}
+
+/// Converts a clock's reading. A negative one, as libfaketime can produce, becomes less than a second.
+fn nanoseconds(time: libc::timespec) -> u64 {
+    time.tv_sec.max(0) as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
 /// Converts an operating system error to the error type of the pure crates.
@@ -488,7 +498,11 @@ pub(crate) fn epoll_wait(
     const TIMEOUT_NS_MAX: u64 = c_int::MAX as u64 * 1_000_000;
 
     events.0.clear();
-    let timeout = timeout_ns.map(|ns| timespec(ns.min(TIMEOUT_NS_MAX)));
+    let timeout = match timeout_ns {
+        // No deadline arrives while the time stands still.
+        Some(1..) if external_clock::read(libc::CLOCK_MONOTONIC).is_some() => None,
+        _ => timeout_ns.map(|ns| timespec(ns.min(TIMEOUT_NS_MAX))),
+    };
     match epoll::wait(epoll, spare_capacity(&mut events.0), timeout.as_ref()) {
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(errno) => Err(errno.into()),

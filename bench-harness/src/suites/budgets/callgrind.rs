@@ -1,10 +1,12 @@
 //! Runs a broker under callgrind and reads its counts.
 
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::fs::File;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use millrace_io::Now;
 use millrace_load::process::free_port;
 use tempfile::TempDir;
 
@@ -17,6 +19,7 @@ use crate::suites::trio::wait_for;
 /// always finds a whole request in its socket. Callgrind writes a numbered profile whenever the
 /// shard is about to wait.
 const LAUNCHER: &str = r#"#!/bin/sh
+export MILLRACE_CLOCK_FILE="${0%/*}/clock"
 exec chrt --batch 0 valgrind --quiet --tool=callgrind --collect-systime=yes --compress-strings=no \
     --instr-atstart=no --vgdb-prefix="${0%/*}/vgdb" --dump-before='*epoll_wait*' \
     --callgrind-out-file="${0%/*}/profile" "${0%/*}/millrace" "$@"
@@ -42,6 +45,8 @@ pub(super) struct StepProfile {
 pub(super) struct Profiled {
     pub server: Server,
     dir: TempDir,
+    /// The file from which the broker takes its time, unless it has only zeros.
+    clock: File,
     /// The number of profiles that have been read.
     dumps: u32,
 }
@@ -64,8 +69,11 @@ impl Profiled {
         std::fs::write(&*program, LAUNCHER)?;
         std::fs::set_permissions(&*program, std::fs::Permissions::from_mode(0o700))?;
 
+        let clock = File::create(dir.path().join("clock"))?;
+        clock.set_len(size_of::<[u64; 2]>() as u64)?;
+
         let server = Server::launch_at(&spec, placement, free_port()?, arguments)?;
-        Ok(Self { server, dir, dumps: 0 })
+        Ok(Self { server, dir, clock, dumps: 0 })
     }
 
     /// Waits until the broker responds.
@@ -80,8 +88,8 @@ impl Profiled {
 
     /// Turns the instrumentation on.
     ///
-    /// To write a profile, callgrind visits all code that it has ever instrumented. With the code of
-    /// the startup, a step could take so long that a timer would expire in every one.
+    /// To write a profile, callgrind visits all code that it has ever instrumented, so the code of the
+    /// startup is left out.
     pub(super) fn start_counting(&self) -> Result<()> {
         let output = Command::new("vgdb")
             .arg(format!("--vgdb-prefix={}/vgdb", self.dir.path().display()))
@@ -94,6 +102,12 @@ impl Profiled {
             String::from_utf8_lossy(&output.stderr)
         );
         Ok(())
+    }
+
+    /// Stops the broker's clocks at `now`.
+    pub(super) fn set_time(&self, now: Now) -> Result<()> {
+        let times = [now.mono.0, u64::try_from(now.wall.0)? * 1_000_000];
+        Ok(self.clock.write_all_at(times.map(u64::to_ne_bytes).as_flattened(), 0)?)
     }
 
     /// Returns what all threads did since the previous call. The broker must be idle.

@@ -189,7 +189,7 @@ fn cpu_clock_ns(clock: libc::clockid_t) -> io::Result<u64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the length of the call.
     check_int(unsafe { libc::clock_gettime(clock, &raw mut time) })?;
-    Ok(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
+    Ok(super::nanoseconds(time))
 }
 
 /// Returns the resident set size of this process, or 0 if /proc is unavailable.

@@ -23,6 +23,7 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
     let rack = |id: &i32| cluster.brokers.get(id)?.rack.as_deref();
     let has_racks = cluster.brokers.keys().filter_map(rack).collect::<BTreeSet<_>>().len() > 1;
     let has_several_nodes = cluster.has_several_nodes();
+    let shortened = brokers_with_shortened_replicas(cluster);
     let mut reported_topics = BTreeSet::new();
 
     // The text shows only the first subjects, so the users' topics come first.
@@ -44,7 +45,10 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
             // Without a controller, the metadata keeps naming a dead leader.
             has_leader: leader
                 .is_some_and(|broker| cluster.moves.is_ok() || cluster.reaches(broker)),
-            is_leader_preferred: moving.is_some() || replicas.first() == Some(&partition.leader_id),
+            is_leader_preferred: moving.is_some()
+                || replicas.first().is_some_and(|first| {
+                    *first == partition.leader_id || shortened.contains(first)
+                }),
             replicas: replicas.len(),
             in_sync: isr.len(),
             min_isr: settings.and_then(|settings| min_isr(settings.get(topic)?)).unwrap_or(1),
@@ -150,4 +154,13 @@ pub(super) fn overtaken_groups(report: &mut Report, cluster: &ClusterState) {
         let subject = format_args!("group {group} has lost {count} records of topic {topic}");
         report.add(Check::GroupOvertaken, subject);
     }
+}
+
+/// An election cannot give these brokers their leaderships back, and their own finding says what can.
+fn brokers_with_shortened_replicas(cluster: &ClusterState) -> BTreeSet<i32> {
+    let shortened = cluster.brokers.iter().filter(|(_, broker)| {
+        let mut findings = broker.health.iter().flatten().flat_map(|health| &health.findings);
+        findings.any(|finding| Check::named(&finding.check) == Some(Check::ReplicaShortened))
+    });
+    shortened.map(|(id, _)| *id).collect()
 }

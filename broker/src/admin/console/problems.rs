@@ -217,11 +217,21 @@ impl Finder<'_> {
         PartitionState {
             has_leader: leader != BrokerId::NONE && !self.snapshot.is_lost(leader),
             is_leader_preferred: partition.is_reassigning()
-                || partition.replicas.first() == Some(&leader),
+                || partition
+                    .replicas
+                    .first()
+                    .is_some_and(|first| *first == leader || self.has_shortened_replicas(*first)),
             replicas: established(partition).count(),
             in_sync: partition.isr.iter().filter(|id| !self.snapshot.is_lost(**id)).count(),
             min_isr,
         }
+    }
+
+    /// An election cannot give such a node its leaderships back, and its own finding says what can.
+    fn has_shortened_replicas(&self, node: BrokerId) -> bool {
+        let Some(Ok(report)) = self.snapshot.reports.get(&node) else { return false };
+        let mut checks = report.findings.iter().filter_map(|finding| Check::named(&finding.check));
+        checks.any(|check| check == Check::ReplicaShortened)
     }
 
     fn check_groups(&mut self) {

@@ -167,7 +167,7 @@ impl Clocks {
         if !has_peers {
             state.drop_old_samples(now.mono);
         }
-        state.steady.take_if(|(offset, _)| !agree(*offset, system));
+        let before_step = state.steady.take_if(|(offset, _)| !agree(*offset, system));
         let (_, steady_since) = *state.steady.get_or_insert((system, now.mono));
 
         // A running broker may never send its time, but one that is down has had no chance to.
@@ -197,6 +197,13 @@ impl Clocks {
         drop(state);
 
         log_change(previous, source);
+        // An earlier time expires nothing, so a step back is accepted at once.
+        if let Some((earlier, _)) = before_step
+            && (previous, source) == (TimeSource::System, TimeSource::System)
+        {
+            let seconds = system.saturating_sub(earlier) / 1_000;
+            warn!(target: target::CLUSTER, event = "clock_stepped", "this node's clock has stepped by {seconds} s");
+        }
         if is_newly_alone && source == TimeSource::Unchecked {
             info!(
                 target: target::CLUSTER,

@@ -105,15 +105,15 @@ pub(crate) enum LazyFile {
     Closed,
     /// An open operation is in flight.
     Opening,
-    /// The file is open.
-    Open(FileRef),
+    /// The file is open. Few are, so the box keeps a long list of segments small.
+    Open(Box<FileRef>),
 }
 
 impl LazyFile {
     /// The file, if it is open.
     pub(crate) const fn get(&self) -> Option<&FileRef> {
         match self {
-            Self::Open(file) => Some(file),
+            Self::Open(file) => Some(&**file),
             Self::Closed | Self::Opening => None,
         }
     }

@@ -81,6 +81,7 @@ impl Compaction {
             opening: Offset(0),
             groups: VecDeque::new(),
             target: None,
+            replaced_bytes: 0,
             has_op: false,
             retry_at: None,
             is_cancelled: false,

@@ -180,6 +180,8 @@ pub(crate) struct Compaction {
     /// Groups that are still to be cleaned.
     pub(super) groups: VecDeque<Vec<Offset>>,
     pub(super) target: Option<Box<Target>>,
+    /// The length of the file that the last renames of a swap overwrite.
+    pub(super) replaced_bytes: u64,
     /// Whether the compaction is waiting for an in-flight operation.
     pub(super) has_op: bool,
     /// When to retry a swap's directory sync that failed for lack of file descriptors.
@@ -338,7 +340,7 @@ impl Target {
     /// Returns the finished segment with its file open.
     pub(super) fn into_segment(self) -> Segment {
         let mut segment = self.segment;
-        segment.file = self.file.map_or(LazyFile::Closed, LazyFile::Open);
+        segment.file = self.file.map_or(LazyFile::Closed, |file| LazyFile::Open(Box::new(file)));
         // Until the swap ends, the segment's final name still refers to the old file.
         segment.is_pinned = true;
         segment

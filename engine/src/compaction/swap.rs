@@ -162,10 +162,23 @@ impl Compaction {
             return false;
         }
 
+        self.replaced_bytes = log.segments()[first].bytes;
         let mut target = self.target.take().expect("a swap has a target");
         let markers = std::mem::take(&mut target.txn_indexes.markers);
         log.install_compacted(now, range, target.into_segment(), &markers, ops);
         true
+    }
+
+    /// Returns the disk space that the current group's swap will free.
+    pub(crate) fn temporary_bytes(&self) -> u64 {
+        match &self.target {
+            Some(target) => {
+                let writing: usize = target.writing.iter().map(|batch| batch.bytes_total()).sum();
+                target.segment.bytes + writing as u64
+            }
+            None if self.is_swapping() => self.replaced_bytes,
+            None => 0,
+        }
     }
 
     /// Returns whether a swap is waiting for something other than its own operation.

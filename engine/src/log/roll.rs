@@ -102,7 +102,7 @@ impl Log {
         self.release_unused_segments(now);
         self.seal_active(ops);
         let mut segment = Segment::empty(base, now.wall.0);
-        segment.file = LazyFile::Open(file);
+        segment.file = LazyFile::Open(Box::new(file));
         self.segments.push(segment);
 
         self.pacing.on_switched();
@@ -265,7 +265,7 @@ impl Log {
         segment.file = LazyFile::Closed;
         match result {
             Ok((file, length)) if length == segment.bytes => {
-                segment.file = LazyFile::Open(file);
+                segment.file = LazyFile::Open(Box::new(file));
                 if is_active && length == 0 {
                     // The file may have just been created, so its directory entry is not durable.
                     self.sync.mark_directory_dirty();
@@ -278,7 +278,7 @@ impl Log {
             Ok((file, length)) if !is_active || is_end_known && length < segment.bytes => {
                 // Extra data after the batches is never read, and missing data is not served.
                 let bytes = segment.bytes;
-                segment.file = LazyFile::Open(file);
+                segment.file = LazyFile::Open(Box::new(file));
                 if length < bytes {
                     self.quarantine(base, length, "the file was shortened");
                 }

@@ -614,3 +614,24 @@ fn log_knows_from_where_it_has_all_deletions() {
         assert!(!rig.log.has_deletions_from(tombstone));
     }
 }
+
+#[test]
+fn temporary_copy_counts_as_space_that_is_being_freed() {
+    let mut rig = Rig::new(compacted());
+    for number in 0..300 {
+        put(&mut rig, &(number / 2).to_string(), Some("value"));
+    }
+    assert!(rig.begin_compaction(limits()));
+
+    let mut largest_copy = 0;
+    while rig.log.is_compacting() {
+        let names = [".log.cleaned", ".log.swap"].map(|suffix| rig.names_ending_with(suffix));
+        let copied: usize = names.concat().iter().map(|name| rig.file(name).len()).sum();
+        assert!(rig.log.freeing_bytes() >= copied as u64, "{names:?} have {copied} bytes");
+        largest_copy = largest_copy.max(copied);
+
+        rig.advance_compaction();
+        rig.run_turn();
+    }
+    assert!(largest_copy > 0);
+}

@@ -93,7 +93,7 @@ impl Recovery {
             Some(TailTruncated { segment: segment.base_offset, position, bytes, records, reason });
 
         if let Some(file) = scan.file.take() {
-            segment.file = LazyFile::Open(file.clone());
+            segment.file = LazyFile::Open(Box::new(file.clone()));
             segment.is_truncated = true;
             scan.contents.set_file_length(segment.base_offset, position);
             log.submit_recovery_op(Step::Ended, ops, |token| Op::Truncate {

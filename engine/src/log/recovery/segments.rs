@@ -331,7 +331,7 @@ impl Recovery {
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         log.segments[scan.index].file = match scan.file.take() {
-            Some(file) => LazyFile::Open(file),
+            Some(file) => LazyFile::Open(Box::new(file)),
             None => LazyFile::Closed,
         };
         let Some(next) = log.segments.base_at(scan.index + 1) else {

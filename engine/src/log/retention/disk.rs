@@ -143,9 +143,11 @@ impl Log {
         bytes
     }
 
-    /// Returns the size of the deleted segments that may still occupy the disk.
+    /// Returns the size of the deleted segments that may still occupy the disk, and of the temporary
+    /// copy of a compaction.
     pub fn freeing_bytes(&self) -> u64 {
-        self.obsolete_bytes() + self.deletions.freeing_bytes(&self.in_flight_ops)
+        let copied_bytes = self.compaction.as_ref().map_or(0, |run| run.temporary_bytes());
+        self.obsolete_bytes() + self.deletions.freeing_bytes(&self.in_flight_ops) + copied_bytes
     }
 
     /// Returns the size of the local segments that have readable records.

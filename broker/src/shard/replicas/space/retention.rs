@@ -200,7 +200,9 @@ impl Rounds {
         if self.yielding.len() != yielding_before {
             self.announce_yielding(cx, dir, yielding_before);
         }
-        let is_protected = bytes > 0 && choices.is_empty();
+        // A round in which the limiter allows nothing shows nothing new about the topics.
+        let is_protected =
+            if bytes > 0 { choices.is_empty() } else { self.obstacle == Some(Obstacle::Protected) };
         self.set_obstacle(cx, dir, self.find_obstacle(now, is_protected, outcome));
 
         if !survey.is_rebuilding {

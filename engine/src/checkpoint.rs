@@ -149,11 +149,21 @@ pub enum CheckpointError {
     Archive,
 }
 
+impl PartitionCheckpoint {
+    pub(crate) fn segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
+        let index = self.segments.binary_search_by_key(&base.0, |segment| segment.base_offset);
+        self.segments.get(index.ok()?)
+    }
+}
+
 impl ShardCheckpoint {
     /// Encodes the checkpoint as file content.
     pub fn encode(&self) -> Vec<u8> {
-        let archive =
-            rkyv::to_bytes::<rancor::Error>(self).expect("plain values in memory always archive");
+        // A buffer that grows would leave a freed block of each size resident.
+        let segments: usize = self.partitions.iter().map(|(.., state)| state.segments.len()).sum();
+        let buffer = Vec::with_capacity(segments * size_of::<SegmentCheckpoint>());
+        let archive = rkyv::api::high::to_bytes_in::<_, rancor::Error>(self, buffer)
+            .expect("plain values in memory always archive");
         with_header(SHARD_CHECKPOINT_VERSION, &self.encode_extra(), &archive)
     }
 

@@ -5,16 +5,34 @@
 //! the length of a rebuilt index, is found by comparing a few further segments each time. Recovery
 //! allows for that, because any checkpoint is outdated after a crash.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use super::SegmentCheckpoint;
 use crate::{Log, Offset};
 
 /// The number of further segments that each update compares.
 const SWEPT_SEGMENTS: usize = 64;
 
+/// As much of a checkpointed segment as it takes to notice a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Digest {
+    base_offset: i64,
+    bytes: u64,
+    hash: u64,
+}
+
+impl Digest {
+    fn of(segment: &SegmentCheckpoint) -> Self {
+        let mut hasher = DefaultHasher::new();
+        segment.hash(&mut hasher);
+        Self { base_offset: segment.base_offset, bytes: segment.bytes, hash: hasher.finish() }
+    }
+}
+
 /// A log's segments as its checkpoint has them.
 #[derive(Debug)]
 pub(super) struct StoredSegments {
-    segments: Vec<SegmentCheckpoint>,
+    segments: Vec<Digest>,
     total_bytes: u64,
     /// The base offsets of the sealed segments that were in the working set at the latest update.
     working: Vec<Offset>,
@@ -27,7 +45,7 @@ type Difference = (Vec<SegmentCheckpoint>, Vec<i64>);
 
 impl StoredSegments {
     pub(super) fn of(log: &Log) -> Self {
-        let segments = log.segment_checkpoints();
+        let segments: Vec<_> = log.segment_checkpoints().iter().map(Digest::of).collect();
         let total_bytes = segments.iter().map(|segment| segment.bytes).sum();
         Self { segments, total_bytes, working: sealed_working_set(log), sweep_at: 0 }
     }
@@ -43,13 +61,13 @@ impl StoredSegments {
 
         let mut earlier = std::mem::replace(self, Self::of(log)).segments.into_iter().peekable();
         let (mut changed, mut removed) = Difference::default();
-        for segment in &self.segments {
+        for (index, segment) in self.segments.iter().enumerate() {
             let base = segment.base_offset;
             while let Some(gone) = earlier.next_if(|old| old.base_offset < base) {
                 removed.push(gone.base_offset);
             }
             if earlier.next_if(|old| old.base_offset == base).as_ref() != Some(segment) {
-                changed.push(segment.clone());
+                changed.push(log.segment_checkpoint(index));
             }
         }
 
@@ -80,7 +98,7 @@ impl StoredSegments {
             if old.is_some_and(|old| old.base_offset != segment.base_offset) {
                 return None;
             }
-            if old != Some(&segment) {
+            if old != Some(&Digest::of(&segment)) {
                 total_bytes = total_bytes + segment.bytes - old.map_or(0, |old| old.bytes);
                 changed.push((index, segment));
             }
@@ -93,8 +111,8 @@ impl StoredSegments {
         self.segments.reserve_exact(list.len() - self.segments.len());
         for (index, segment) in &changed {
             match self.segments.get_mut(*index) {
-                Some(old) => old.clone_from(segment),
-                None => self.segments.push(segment.clone()),
+                Some(old) => *old = Digest::of(segment),
+                None => self.segments.push(Digest::of(segment)),
             }
         }
 

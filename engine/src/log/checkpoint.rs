@@ -1,8 +1,9 @@
 //! Captures a log's state for the shard checkpoint.
 
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
-use crate::log::Log;
-use crate::producer_snapshot;
+use crate::log::recovery::state::PendingTruncation;
+use crate::log::{Log, Phase};
+use crate::{Offset, producer_snapshot};
 
 impl Log {
     /// Returns the state that a later startup needs to open this log without reading it.
@@ -12,6 +13,37 @@ impl Log {
             producers: self.written_producers(),
             ..PartitionCheckpoint::summary_of(self)
         }
+    }
+
+    /// Returns the state of the synced segments that a pending or running truncation leaves alone.
+    /// Without it, a crash would make the next startup verify the whole log.
+    pub fn checkpoint_during_truncation(&self) -> Option<PartitionCheckpoint> {
+        match (&self.phase, &self.pending_truncation) {
+            (Phase::Opening(recovery), _) => recovery.untouched().cloned(),
+            (Phase::Running, Some(PendingTruncation::To(end))) => self.checkpoint_below(*end),
+            _ => None,
+        }
+    }
+
+    /// Returns the state of the synced segments before the one with `offset`, if they have records.
+    pub(super) fn checkpoint_below(&self, offset: Offset) -> Option<PartitionCheckpoint> {
+        let count = self.segments.index_of(offset.min(self.recovery_point()));
+        let end = self.segments.base_at(count)?.0;
+        let mut state = PartitionCheckpoint::summary_of(self);
+        // The records of a compacted segment may end before the next segment begins.
+        if count == 0 || end <= state.log_start || !self.is_uncompacted() {
+            return None;
+        }
+
+        state.epochs.retain(|(_, start)| *start < end);
+        Some(PartitionCheckpoint {
+            segments: (0..count).map(|index| self.segment_checkpoint(index)).collect(),
+            high_watermark: state.high_watermark.min(end),
+            written: end,
+            recovery_point: end,
+            producers_offset: -1,
+            ..state
+        })
     }
 
     /// Returns a snapshot of the producers that have changed since the previous call, and the ids of

@@ -199,6 +199,7 @@ impl Log {
                 segment.synced_bytes = 0;
             }
             previous.producers = Some(self.producers.clone());
+            previous.untouched = opening.truncated_at.and_then(|end| self.checkpoint_below(end));
         }
         self.begin_recovery(opening, previous, ops);
     }

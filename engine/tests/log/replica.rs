@@ -247,3 +247,29 @@ fn compacted_copy_refuses_a_gap_only_after_falling_behind_the_delete_retention()
     assert!(admits(&mut first_copy, &rig, 50, 9) && admits(&mut first_copy, &rig, 100, 9));
     assert!(!admits(&mut first_copy, &rig, 200, 9), "it was interrupted");
 }
+
+#[test]
+fn power_loss_during_truncation_verifies_no_older_segment() {
+    for steps in 0.. {
+        let mut rig = Rig::new(small_segments());
+        fill(&mut rig, 500);
+        rig.run_for_ms(120_000);
+        let total_bytes = rig.log.size_bytes();
+
+        rig.begin_truncation(991);
+        for _ in 0..steps {
+            rig.run_turn();
+        }
+        if !rig.log.is_being_truncated() {
+            assert!(steps > 3, "the truncation was never interrupted");
+            break;
+        }
+
+        let checkpoint = rig.log.checkpoint_during_truncation();
+        rig.lose_power();
+        let report = rig.reopen(Opening { checkpoint, ..Opening::default() });
+        assert!((990..=1000).contains(&report.log_end.0), "{report:?}");
+        assert!(report.scanned_bytes < total_bytes / 4, "{total_bytes} bytes: {report:?}");
+        assert!(report.change.is_none() && report.losses.is_empty(), "{report:?}");
+    }
+}

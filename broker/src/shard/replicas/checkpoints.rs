@@ -28,7 +28,11 @@ impl Replicas {
                     }
                 }
                 // Part of this log's state still describes the records being truncated.
-                None if partition.is_half_truncated() => {}
+                None if partition.is_half_truncated() => {
+                    if let Some(state) = partition.log.checkpoint_during_truncation() {
+                        tracker.add_state(name, topic, state);
+                    }
+                }
                 None if partition.log_dir == log_dir => {
                     tracker.add_log(name, topic, &mut partition.log);
                 }

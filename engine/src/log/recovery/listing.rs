@@ -270,9 +270,10 @@ impl Recovery {
                 segment.offset_index = OffsetIndex::missing();
                 segment.time_index = TimeIndex::empty();
             }
-            if let Some(checkpoint) = self
-                .checkpointed_segment(base)
-                .filter(|checkpoint| checkpoint.bytes == entry.length)
+            // A truncation must not make the log read the time index of each older segment again.
+            let untouched = self.untouched().and_then(|untouched| untouched.segment(base));
+            if let Some(checkpoint) = self.checkpointed_segment(base).or(untouched)
+                && checkpoint.bytes == entry.length
             {
                 segment.max_timestamp = checkpoint.max();
                 segment.first_timestamp = checkpoint.first();

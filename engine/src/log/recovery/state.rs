@@ -73,6 +73,8 @@ pub(crate) struct Previous {
     pub(super) producers: Option<ProducerState>,
     /// When a segment was last modified before recovery wrote to any, in Unix milliseconds.
     pub(super) modified_ms: Option<i64>,
+    /// The checkpoint that holds however far a truncation has come.
+    pub(super) untouched: Option<PartitionCheckpoint>,
     /// The last segment that an earlier attempt marked as lost.
     pub(super) last_marked: Option<Offset>,
 }
@@ -226,7 +228,7 @@ pub(super) struct Prepared {
 /// What recovery has found in the directory. It is kept when the scan starts again.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// Lengths of the `.log` files.
+    /// The base offsets and lengths of the `.log` files, in ascending order.
     pub(super) lengths: Vec<(Offset, u64)>,
     /// Offsets of the snapshot files that may still be tried, ascending.
     pub(super) snapshots: Vec<Offset>,
@@ -252,7 +254,8 @@ pub(super) struct Contents {
 impl Contents {
     /// Returns the length that a segment's file had in the listing.
     pub(super) fn file_length(&self, base: Offset) -> Option<u64> {
-        self.lengths.iter().find(|(other, _)| *other == base).map(|(_, length)| *length)
+        let index = self.lengths.binary_search_by_key(&base, |(other, _)| *other).ok()?;
+        Some(self.lengths[index].1)
     }
 
     /// Records a truncation, so that another scan does not expect the removed bytes.
@@ -398,8 +401,7 @@ impl Recovery {
     }
 
     pub(crate) fn checkpointed_segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
-        let segments = &self.opening.checkpoint.as_ref()?.segments;
-        segments.get(segments.binary_search_by_key(&base.0, |segment| segment.base_offset).ok()?)
+        self.opening.checkpoint.as_ref()?.segment(base)
     }
 
     /// Returns the number of bytes of a segment that are known to be on disk.
@@ -424,6 +426,11 @@ pub(crate) enum Failure {
 pub(super) type Progress = Result<Stage, Failure>;
 
 impl Recovery {
+    /// See [`crate::Log::checkpoint_during_truncation`].
+    pub(crate) const fn untouched(&self) -> Option<&PartitionCheckpoint> {
+        self.previous.untouched.as_ref()
+    }
+
     /// Returns when a paused recovery restarts.
     pub(crate) const fn retry_at(&self) -> Option<Mono> {
         if let Stage::Paused(retry_at) = self.stage { Some(retry_at) } else { None }

@@ -10,6 +10,7 @@
 //! | Most of the compared clocks agree, and they are at least two | Theirs |
 //! | The system clock agrees with the reference | The system's |
 //! | Another node agrees with the reference | The reference |
+//! | The system clock is before the stored records, and another is not | The other |
 //! | Another node has an earlier time | Unknown |
 //! | There is no reference, and the other nodes have yet to respond | Unknown |
 //! | The clock has stepped forward, and the wait after that is not over | Unknown |
@@ -18,7 +19,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use millrace_io::{Mono, Now};
+use millrace_io::{Mono, Now, WallMs};
 use millrace_replication::BrokerId;
 use tracing::{info, warn};
 
@@ -83,6 +84,8 @@ struct Evidence<'a> {
     system: i64,
     reference: Option<i64>,
     peers: &'a [i64],
+    /// The offset at which it would now be the time of the last write before this process started.
+    stored: Option<i64>,
     awaits_peers: bool,
     /// The milliseconds since the system clock was last stepped.
     steady_ms: u64,
@@ -94,7 +97,7 @@ const fn agree(a: i64, b: i64) -> bool {
 
 /// Implements the module's table.
 fn decide(evidence: Evidence<'_>) -> TimeSource {
-    let Evidence { system, reference, peers, awaits_peers, steady_ms } = evidence;
+    let Evidence { system, reference, peers, stored, awaits_peers, steady_ms } = evidence;
     let ahead_of = |offset: i64| system.saturating_sub(offset);
 
     let clocks = || std::iter::once(system).chain(peers.iter().copied());
@@ -109,6 +112,15 @@ fn decide(evidence: Evidence<'_>) -> TimeSource {
         } else {
             TimeSource::Peers { ahead_ms: ahead_of(offset) }
         };
+    }
+
+    // A clock that is behind would stamp records and commits so that other nodes expire them.
+    let is_plausible =
+        |offset: i64| stored.is_none_or(|stored| offset > stored || agree(offset, stored));
+    if !is_plausible(system)
+        && let Some(offset) = clocks().filter(|offset| is_plausible(*offset)).min()
+    {
+        return TimeSource::Peers { ahead_ms: ahead_of(offset) };
     }
 
     if let Some(earliest) = clocks().min().filter(|earliest| !agree(*earliest, system)) {
@@ -127,6 +139,8 @@ fn decide(evidence: Evidence<'_>) -> TimeSource {
 struct State {
     source: TimeSource,
     reference: Option<i64>,
+    /// When the earlier process last wrote to a log.
+    last_write: Option<WallMs>,
     /// The system clock's offset, and since when it has had that.
     steady: Option<(i64, Mono)>,
     /// When all other brokers were last seen fenced.
@@ -151,6 +165,12 @@ impl Clocks {
         let mut state = self.lock();
         state.drop_old_samples(time.mono);
         state.peers.insert(node, (offset_ms(time), time.mono));
+    }
+
+    /// Records when the earlier process wrote to a log. The present is no earlier.
+    pub(crate) fn record_write(&self, time: WallMs) {
+        let mut state = self.lock();
+        state.last_write = state.last_write.max(Some(time));
     }
 
     /// Returns the result of the last evaluation.
@@ -182,6 +202,7 @@ impl Clocks {
             system,
             reference: state.reference,
             peers: &peers,
+            stored: state.last_write.map(|wall| offset_ms(Now { wall, ..now })),
             awaits_peers: has_peers && now.mono < awaits_until && steady_ms < STEP_WAIT_MS_MAX,
             steady_ms,
         });
@@ -242,7 +263,7 @@ mod tests {
         let clocks = Clocks::default();
         let at = |ms: i64, offset: i64| Now {
             mono: Mono(0).plus_ms(ms.unsigned_abs()),
-            wall: millrace_io::WallMs(ms + offset),
+            wall: WallMs(ms + offset),
         };
 
         assert_eq!(clocks.evaluate(at(0, DAY), OtherBrokers::AllFenced), Unchecked);
@@ -268,7 +289,8 @@ mod tests {
             (0, None, &[DAY], System),
             (DAY, None, &[], Unchecked),
         ] {
-            let evidence = Evidence { system, reference, peers, awaits_peers: true, steady_ms: 0 };
+            let evidence =
+                Evidence { system, reference, peers, awaits_peers: true, ..Evidence::default() };
             assert_eq!(decide(evidence), expected, "{evidence:?}");
         }
     }
@@ -285,6 +307,20 @@ mod tests {
             (DAY, Some(0), STEP_WAIT_MS_MAX, System),
         ] {
             let evidence = Evidence { system, reference, steady_ms, ..Evidence::default() };
+            assert_eq!(decide(evidence), expected, "{evidence:?}");
+        }
+    }
+
+    #[test]
+    fn the_stored_records_show_which_of_two_clocks_is_behind() {
+        for (system, peer, expected) in [
+            (-DAY, 0, Peers { ahead_ms: -DAY }),
+            (0, DAY, System),
+            (DAY, 0, Doubted { ahead_ms: DAY }),
+            (-DAY, -DAY, System),
+        ] {
+            let evidence =
+                Evidence { system, peers: &[peer], stored: Some(-60_000), ..Evidence::default() };
             assert_eq!(decide(evidence), expected, "{evidence:?}");
         }
     }

@@ -93,6 +93,12 @@ pub(super) async fn load_files(
         if let Some(bytes) = optional(read.await, setup.dir(dir), &format!("Checkpoint({shard})"))?
             && let Ok(checkpoint) = ShardCheckpoint::decode(&bytes)
         {
+            let active =
+                checkpoint.partitions.iter().filter_map(|(.., state)| state.segments.last());
+            if let Some(written_ms) = active.map(|segment| segment.touched_ms).max() {
+                setup.shared.limits.clocks.record_write(millrace_io::WallMs(written_ms));
+            }
+
             let cache_id = setup.dir(dir).cache_id;
             loaded.on_disk.add_owner(dir, shard, &checkpoint);
             loaded.on_disk.add_checkpoint(dir, cache_id, checkpoint);

@@ -363,7 +363,8 @@ impl Rounds {
             None
         } else if is_protected {
             Some(Obstacle::Protected)
-        } else if self.room.excess() <= self.room.tolerance() {
+        } else if self.room.excess() <= self.room.tolerance() || outcome.offloaded > 0 {
+            // Tiered copies wait for their upload, and count as protected if that takes too long.
             None
         } else if self.limiter.is_futile() {
             Some(Obstacle::Futile)

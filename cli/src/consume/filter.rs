@@ -2,11 +2,13 @@
 
 use clap::Args;
 use millrace_engine::LogRecord;
-use regex::bytes::Regex;
+use regex::bytes::{Regex, RegexBuilder};
 
 use crate::error::CliError;
 use crate::start::Start;
 
+/// The crate's default of 10 MiB leaves too little for the reversed automata of Unicode classes.
+const COMPILED_BYTES_MAX: usize = 40 << 20;
 /// A group would commit or accept the records that a filter has skipped.
 const GROUPS: [&str; 2] = ["group", "share"];
 
@@ -21,7 +23,7 @@ pub(super) struct Filter {
     #[arg(long, value_name = "TIME", value_parser = time, allow_hyphen_values = true, conflicts_with_all = GROUPS)]
     time_until: Option<i64>,
     /// Print only the records whose value contains a match of this regular expression. (?i) ignores case.
-    #[arg(long, value_name = "REGEX", value_parser = Regex::new, allow_hyphen_values = true, conflicts_with_all = GROUPS)]
+    #[arg(long, value_name = "REGEX", value_parser = pattern, allow_hyphen_values = true, conflicts_with_all = GROUPS)]
     grep: Option<Regex>,
 }
 
@@ -44,6 +46,10 @@ impl Filter {
     }
 }
 
+fn pattern(text: &str) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build()
+}
+
 /// Parses the forms of a position that are times.
 fn time(text: &str) -> Result<i64, String> {
     match text.parse() {
@@ -53,5 +59,13 @@ fn time(text: &str) -> Result<i64, String> {
                 "'{text}' is not one of: -1h for an hour ago, @MILLISECONDS since 1970, 2026-01-31T12:00:00Z"
             ))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn long_repetition_of_a_unicode_class_is_accepted() {
+        assert!(super::pattern(r"\w{300}").unwrap().is_match(&[b'a'; 300]));
     }
 }

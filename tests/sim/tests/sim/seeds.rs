@@ -104,6 +104,13 @@ fn seeds_of_a_log_alone_find_nothing() {
 
 /// How many seeds a planted bug may survive.
 const PLANT_SEEDS: u64 = 200;
+/// These seeds are tried first, because they last found the rarest bugs. An outdated one costs only time.
+const LIKELY_SEEDS: [(Plant, u64); 4] = [
+    (Plant::HastyExpiry, 49),
+    (Plant::LooseOffset, 18),
+    (Plant::OldGeneration, 56),
+    (Plant::TurnedMarker, 20),
+];
 
 fn assert_found(plant: Plant) {
     assert_found_as(plant, &[]);
@@ -112,8 +119,9 @@ fn assert_found(plant: Plant) {
 /// Asserts that a seed finds a violation that contains one of the `words`. Without words, any
 /// violation counts, and so does a failed assertion in the broker.
 fn assert_found_as(plant: Plant, words: &[&str]) {
+    let likely = LIKELY_SEEDS.iter().filter(|(other, _)| *other == plant).map(|(_, seed)| *seed);
     let mut others = Vec::new();
-    for seed in 0..PLANT_SEEDS {
+    for seed in likely.chain(0..PLANT_SEEDS) {
         let result = std::panic::catch_unwind(|| run(Plan { plant, ..Plan::of_seed(seed) }));
         let result = result.map(|outcome| outcome.violation);
         match result {

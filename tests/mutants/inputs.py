@@ -27,7 +27,8 @@ MUTANTS = [
     Mutant("other-role", "a setting of another role is not reported as ignored", "broker/src/config/layers.rs",
            "|| is_of_other_role(name)", "|| !@ && is_of_other_role(name)",
            test=("millrace_broker", "a_setting_is_reported_as_without_effect")),
-    Mutant("expiry-interval", "the interval of the producer expiry is ignored", "broker/src/shard/replicas/partitions.rs",
+    Mutant("expiry-interval", "the interval of the producer expiry is ignored",
+           "broker/src/shard/replicas/partitions.rs",
            'view.number(setting!("producer.id.expiration.check.interval.ms")).unsigned_abs()',
            'if @ { 600_000 }'
            ' else { view.number(setting!("producer.id.expiration.check.interval.ms")).unsigned_abs() }',

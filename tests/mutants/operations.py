@@ -11,7 +11,8 @@ MUTANTS = [
            "state.best_reported(topic, partition, Condition::Candidate)"
            ".or(state.best_reported(topic, partition, Condition::Wiped).filter(|_| @))?",
            test=("replication", "a_wiped_last_leader")),
-    Mutant("wiped-offline", "a wiped last leader keeps its partitions offline", "broker/src/shard/lifecycle/locations.rs",
+    Mutant("wiped-offline", "a wiped last leader keeps its partitions offline",
+           "broker/src/shard/lifecycle/locations.rs",
            "needed == Source::AnyReplica", "needed == Source::AnyReplica && !@",
            test=("millrace_broker", "wiped_last_leader_recreates")),
     Mutant("full-leader", "a replica on a full disk stays in the ISR", RECOVERY,

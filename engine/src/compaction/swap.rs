@@ -173,7 +173,8 @@ impl Compaction {
     pub(crate) fn temporary_bytes(&self) -> u64 {
         match &self.target {
             Some(target) => {
-                let writing: usize = target.writing.iter().map(|batch| batch.bytes_total()).sum();
+                let writing: usize =
+                    target.writing.iter().map(crate::BatchHeader::bytes_total).sum();
                 target.segment.bytes + writing as u64
             }
             None if self.is_swapping() => self.replaced_bytes,

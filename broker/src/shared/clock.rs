@@ -10,7 +10,7 @@
 //! | Most of the compared clocks agree, and they are at least two | Theirs |
 //! | The system clock agrees with the reference | The system's |
 //! | Another node agrees with the reference | The reference |
-//! | The system clock is before the stored records, and another is not | The other |
+//! | The system clock is behind both the last write and another clock | The other |
 //! | Another node has an earlier time | Unknown |
 //! | There is no reference, and the other nodes have yet to respond | Unknown |
 //! | The clock has stepped forward, and the wait after that is not over | Unknown |
@@ -115,10 +115,9 @@ fn decide(evidence: Evidence<'_>) -> TimeSource {
     }
 
     // A clock that is behind would stamp records and commits so that other nodes expire them.
-    let is_plausible =
-        |offset: i64| stored.is_none_or(|stored| offset > stored || agree(offset, stored));
-    if !is_plausible(system)
-        && let Some(offset) = clocks().filter(|offset| is_plausible(*offset)).min()
+    let is_later = |offset: &i64| *offset > system && !agree(*offset, system);
+    if stored.as_ref().is_some_and(is_later)
+        && let Some(offset) = clocks().filter(is_later).min()
     {
         return TimeSource::Peers { ahead_ms: ahead_of(offset) };
     }
@@ -315,6 +314,7 @@ mod tests {
     fn the_stored_records_show_which_of_two_clocks_is_behind() {
         for (system, peer, expected) in [
             (-DAY, 0, Peers { ahead_ms: -DAY }),
+            (-2 * DAY, -DAY, Peers { ahead_ms: -DAY }),
             (0, DAY, System),
             (DAY, 0, Doubted { ahead_ms: DAY }),
             (-DAY, -DAY, System),

@@ -1,11 +1,13 @@
 """The chart's scenarios. They follow the procedures of docs/KUBERNETES.md."""
 
+import functools
 import json
 import re
 import socket
 import ssl
 from pathlib import Path
 
+import survival
 from control import CHART, KUBECONFIG, NODES, ZONE, certificate
 from host import WORK, get, refused, run, step, until
 from load import Load
@@ -362,4 +364,9 @@ def restored() -> None:
     release.millrace("health insync --wait 60")
     release.millrace("produce orders", text="new\n")
     assert release.millrace("consume orders --from beginning --max 2", ordinal=2).split() == ["old", "new"]
+
+    step("the cluster survives the loss of the restored node")
+    release.kubelet.held |= release.names(0)
+    release.kubelet.killed |= release.names(0)
+    survival.check(functools.partial(release.millrace, ordinal=1), 0, lambda: release.delete(0))
     release.end()

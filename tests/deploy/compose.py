@@ -6,6 +6,7 @@ import shutil
 import signal
 from pathlib import Path
 
+import survival
 from host import IMAGE, WORK, Container, get, image_command, publish, records, refused, run, step, until
 from load import Load
 
@@ -36,6 +37,9 @@ class Project:
         status = self.running.pop(name).stop(how)
         del records[name]
         return status
+
+    def millrace(self, words: str, text: str = "") -> str:
+        return self.running["node1"].execute("millrace", *words.split(), text=text)
 
     def health(self, name: str, *more: str) -> str:
         kind, *command = self.services[name]["healthcheck"]["test"]
@@ -69,7 +73,10 @@ def check() -> None:
     shutil.rmtree(WORK / "node1")
     project.up("node1").execute("millrace", "health", "insync", "--wait=180")
     assert load.cluster_id in (WORK / "node1/meta.properties").read_text()
-    assert "load" in project.running["node1"].execute("millrace", "topic", "list")
+    assert "load" in project.millrace("topic list")
     load.finish()
-    for name in project.services:
+
+    step("the cluster survives the loss of another node")
+    survival.check(project.millrace, 2, lambda: project.stop("node2", signal.SIGKILL))
+    for name in list(project.running):
         project.stop(name, signal.SIGKILL)

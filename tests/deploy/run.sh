@@ -11,7 +11,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 MILLRACE=$(realpath -e "${MILLRACE:-target/debug/millrace}")
-export MILLRACE
+export MILLRACE PYTHONPATH=$PWD/tests/interop/python
 tests/interop/install.sh python
 [[ $* != *podman* ]] || tests/interop/install.sh podman
 [[ $* != *testcontainers* ]] || tests/interop/install.sh testcontainers

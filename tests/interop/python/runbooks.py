@@ -1,10 +1,13 @@
 """Runs the blocks of docs/RUNBOOKS.md as they are printed, each runbook on a cluster of its own.
 
 usage: runbooks.py [RUNBOOK...]
-A function is named after the heading of its runbook. It performs the steps that the page gives in prose.
+A function is named after the heading of its runbook. It performs the steps that the page gives in prose, and returns
+the node whose loss the cluster must then survive.
 """
 
+import contextlib
 import glob
+import json
 import os
 import re
 import shutil
@@ -13,6 +16,7 @@ import textwrap
 from pathlib import Path
 from string import Template
 
+import survival
 from broker import INTEROP, Process, run
 from nodes import MILLRACE, numbers, play
 from ports import free_port
@@ -25,6 +29,7 @@ BLOCKS = {
     for section in PAGE.split("\n## ")[1:]
 }
 PRELUDE = "set -eo pipefail\n"
+REPLICATED = {"default.replication.factor": 3, "min.insync.replicas": 2}
 
 
 class Runbook:
@@ -34,6 +39,10 @@ class Runbook:
         self.cluster = cluster
         self.blocks = BLOCKS[name]
         self.unused = set(range(len(self.blocks)))
+        # A runbook may change the records of the topic, the client settings that reach it, and what is mounted.
+        self.records = numbers(0, 10)
+        self.client = {}
+        self.cleanup = contextlib.ExitStack()
         self.bin = Path(cluster.folder, "bin")
         self.bin.mkdir(exist_ok=True)
         if not (self.bin / "millrace").exists():
@@ -61,7 +70,8 @@ class Runbook:
 def with_runbook(steps):
     def situation(it):
         book = Runbook(it, steps.__name__)
-        steps(it, book)
+        with book.cleanup:
+            survives_without(it, book, steps(it, book))
         it.checks.equal("the blocks that were not run", book.unused, set())
 
     situation.__name__ = steps.__name__
@@ -70,18 +80,23 @@ def with_runbook(steps):
 
 def three_nodes(it, **config):
     """Starts three nodes with a replicated topic of ten records."""
+    it.settings |= REPLICATED
     nodes = it.grow(3)
     it.topic(nodes, min_insync_replicas=2, **config)
     it.write(numbers(0, 10))
     return nodes
 
 
-def survives_without(it, node):
-    """The other two nodes have the first ten records, accept more, and can change the metadata."""
-    node.kill()
-    it.write(numbers(10, 20))
-    it.holds(numbers(0, 20))
-    it.topic([other for other in it.nodes if other is not node], name="later")
+def survives_without(it, book, node):
+    """The other nodes accept writes, have the earlier records, and can change the metadata."""
+    options = ["-b", it.config(**book.client)["bootstrap.servers"]]
+    if authority := book.client.get("ssl_ca_location"):
+        options += ["--property=security.protocol=SSL", f"--property=ssl.truststore.location={authority}"]
+    millrace = survival.client(MILLRACE, *options)
+
+    survival.check(millrace, node.id, node.kill)
+    it.holds([*book.records, b"survival"], **book.client)
+    millrace("topic create later --replication-factor 2")
 
 
 def restart_or_upgrade_the_nodes(it, book):
@@ -90,31 +105,36 @@ def restart_or_upgrade_the_nodes(it, book):
         it.checks.true("the node stops cleanly", node.stop())
         node.launch(*nodes)
         book.run(0, node)
-    survives_without(it, nodes[0])
+    return nodes[0]
 
 
 def turn_on_eligible_leader_replicas(it, book):
     first = three_nodes(it)[0]
 
-    def features(*arguments):
-        command = [f"{INTEROP}/kafka/tool.sh", "kafka-features", "--bootstrap-server", first.address, *arguments]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    def level():
+        features = json.loads(it.tool("feature", "list", "--json", at=first)[1])
+        return next(row["level"] for row in features if row["feature"] == "eligible.leader.replicas.version")
 
-    features("downgrade", "--feature", "eligible.leader.replicas.version=0")
+    it.do("feature", "set", "eligible.leader.replicas.version=0", "--downgrade", "--execute")
+    it.wait("the feature is off", lambda: level() == 0)
     book.run(0, first)
-    level = re.search(r"eligible.leader.replicas.version.*FinalizedVersionLevel: (\d)", features("describe"))
-    it.checks.equal("the feature level", level and level[1], "1")
+    it.wait("the feature is on", lambda: level() == 1)
+    return first
 
 
 def grow_from_one_node_to_three(it, book):
-    (first,) = it.grow(1)
+    first = it.add()
     it.topic([first])
     it.write(numbers(0, 10))
     for _ in range(2):
-        it.start(it.node(), first)
-    it.checks.true("no topic has a single replica", "single replica" not in book.run(0, it.nodes[2]))
-    it.await_whole()
-    survives_without(it, first)
+        it.start(it.node(**book.settings(0)), first)
+    book.run(1, it.nodes[2])
+
+    it.checks.true("the node stops cleanly", first.stop())
+    first.settings |= book.settings(0)
+    first.launch(*it.nodes)
+    Runbook(it, "restart_or_upgrade_the_nodes").run(0, first)
+    return first
 
 
 def replace_a_disk(it, book):
@@ -125,7 +145,7 @@ def replace_a_disk(it, book):
     it.wait("the node has an id", lambda: first.get("/readyz"))
     book.run(0, first)
     it.checks.equal("the node's id", first.id, 1)
-    survives_without(it, second)
+    return second
 
 
 def restore_a_node_from_a_backup(it, book):
@@ -141,12 +161,16 @@ def restore_a_node_from_a_backup(it, book):
     book.run(0, first)
     for node in (*others, first):
         node.launch(*nodes)
-    it.holds(numbers(0, 20))
+    book.records = numbers(0, 20)
+    it.holds(book.records)
     it.await_whole()
     for node in nodes:
         it.checks.equal("the records that were replaced", book.run(1, node), "")
-    shutil.copytree(f"{first.data}/t-0", f"{first.data}/t-0.{'0' * 32}-stray", ignore=shutil.ignore_patterns("*.tmp"))
+    stray = f"{first.data}/t-0.{'0' * 32}-stray"
+    shutil.copytree(f"{first.data}/t-0", stray, ignore=shutil.ignore_patterns("*.tmp"))
     it.checks.true("a stray directory is printed", "19" in book.run(1, first))
+    shutil.rmtree(stray)
+    return others[0]
 
 
 def recover_from_the_loss_of_the_majority(it, book):
@@ -163,8 +187,8 @@ def recover_from_the_loss_of_the_majority(it, book):
     it.holds(numbers(0, 10))
     for node in lost:
         node.launch(*nodes)
-    it.wait("the cluster can spare a node", lambda: all(node.get("/insync") for node in nodes))
-    survives_without(it, survivor)
+    book.run(3, survivor)
+    return survivor
 
 
 def move_the_nodes_to_new_addresses(it, book):
@@ -176,18 +200,18 @@ def move_the_nodes_to_new_addresses(it, book):
         node.launch(*nodes)
     status = book.run(0, nodes[0])
     it.checks.true(f"the status has the new addresses: {status}", all(node.address in status for node in nodes))
-    survives_without(it, nodes[1])
+    return nodes[1]
 
 
 def remove_a_node(it, book):
     first = three_nodes(it)[0]
-    it.start(it.node(), first)
+    it.grow(4)
     book.run(0, first)
     it.checks.true("the node stops cleanly", first.stop())
     book.run(1, first)
     it.nodes.remove(first)
     it.wait("the other nodes vote", lambda: it.voters() == {2, 3, 4})
-    survives_without(it, it.nodes[0])
+    return it.nodes[0]
 
 
 def change_to_tls_between_the_nodes(it, book):
@@ -206,31 +230,34 @@ def change_to_tls_between_the_nodes(it, book):
             command += [f"--set={name}={value}" for name, value in node.settings.items()]
             node.process = Process(f"node-{node.port}", command, it.folder)
             restart.run(0, node)
-    nodes[0].kill()
-    client = {"bootstrap_servers": tls[nodes[1]], "security_protocol": "SSL", "ssl_ca_location": f"{certs}/ca.pem"}
-    it.write(numbers(10, 20), **client)
-    it.holds(numbers(0, 20), **client)
+    addresses = ",".join(tls.values())
+    book.client = {"bootstrap_servers": addresses, "security_protocol": "SSL", "ssl_ca_location": f"{certs}/ca.pem"}
+    return nodes[0]
 
 
 def free_a_full_disk(it, book):
-    it.settings |= {"log.retention.check.interval.ms": 200, "log.initial.task.delay.ms": 0}
+    it.settings |= REPLICATED | {"log.retention.check.interval.ms": 200, "log.initial.task.delay.ms": 0}
     first, second, third = nodes = [it.node() for _ in range(3)]
     os.mkdir(third.data)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "none", third.data], check=True)
-    try:
-        for node in nodes:
-            node.settings["millrace.wal.bytes"] = 0
-        it.start(first)
-        for node in (second, third):
-            it.start(node, first)
-        it.topic(nodes, min_insync_replicas=2, segment_bytes=1 << 20)
-        it.write([bytes(100_000)] * 600)
-        it.wait("the full node has left the ISR", lambda: third.id not in it.partitions()[0].isrs)
-        it.checks.true("the topic is the largest", book.run(0, third).endswith("/t-0/\n"))
-        book.run(1, third, BYTES=str(4 << 20))
-        it.await_whole()
-    finally:
-        subprocess.run(["umount", "--lazy", third.data], check=True)
+    book.cleanup.callback(subprocess.run, ["umount", "--lazy", third.data], check=True)
+    for node in nodes:
+        node.settings["millrace.wal.bytes"] = 0
+    it.start(first)
+    for node in (second, third):
+        it.start(node, first)
+    it.topic(nodes, min_insync_replicas=2, segment_bytes=1 << 20)
+    it.write([bytes(100_000)] * 600)
+    it.wait("the full node has left the ISR", lambda: third.id not in it.partitions()[0].isrs)
+    it.checks.true("the topic is the largest", book.run(0, third).endswith("/t-0/\n"))
+    book.run(1, third, BYTES=str(4 << 20))
+    it.await_whole()
+
+    it.do("config", "delete", "--topic", "t", "retention.bytes", "file.delete.delay.ms")
+    # Retention may still be deleting records, so the test cannot know which remain.
+    it.do("topic", "trim", "t", "--before", "end", "--execute")
+    book.records = []
+    return first
 
 
 def replace_a_corrupt_replica(it, book):
@@ -244,6 +271,7 @@ def replace_a_corrupt_replica(it, book):
     it.start(first)
     it.await_whole()
     it.checks.equal("the new copy", Path(segment).read_bytes(), intact)
+    return it.nodes[1]
 
 
 # A runbook without a function of its name is an error.

@@ -14,17 +14,7 @@ if [ "${1:-}" = --tiered ]; then
     script=upgrade_tiered.py release=8944e7d
     shift
 fi
-commit=$(git -C "$here" rev-parse --verify "${1:-$release}^{commit}")
-old=$INTEROP_CACHE/releases/$commit/millrace
-
-if [ -z "${OLD_MILLRACE:-}" ] && [ ! -x "$old" ]; then
-    source=$(mktemp -d)
-    trap 'rm -rf "$source"' EXIT
-    git -C "$here/../.." archive "$commit" | tar -x -C "$source"
-    (cd "$source" && CARGO_TARGET_DIR=target CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 \
-        cargo build --locked --bin millrace)
-    install -D "$source/target/debug/millrace" "$old"
-fi
+old=${OLD_MILLRACE:-$("$here/build_commit.sh" "${1:-$release}")}
 "$here/install.sh" python java
 export INTEROP_CACHE
-OLD_MILLRACE=${OLD_MILLRACE:-$old} "$INTEROP_CACHE/python/bin/python" "$here/python/$script"
+OLD_MILLRACE=$old "$INTEROP_CACHE/python/bin/python" "$here/python/$script"

@@ -9,6 +9,7 @@
 mod action;
 mod batch;
 mod history;
+mod peak;
 mod survey;
 
 use std::collections::BTreeMap;
@@ -22,7 +23,7 @@ use millrace_replication::{BrokerId, Image};
 use millrace_wire::TopicPartition;
 
 use crate::cluster::Role;
-use crate::planner::{Obstacle, Reason, Scope};
+use crate::planner::{Obstacle, Reason};
 pub use action::{Action, Cancellation, Change};
 use batch::{LEADER_CHANGES_MAX, QueuedMove};
 use history::History;
@@ -257,7 +258,8 @@ impl Balancer {
             return false;
         }
 
-        self.queue = batch::queue(survey, survey.plan(Scope::Balance).moves);
+        let plan = survey.plan_balance(&self.history);
+        self.queue = batch::queue(survey, plan.moves);
         // Copying may take hours, so the other leaders are planned afterwards with newer rates.
         if mode == Mode::On && self.queue.iter().any(QueuedMove::copies) {
             self.queue.retain(QueuedMove::copies);

@@ -197,6 +197,16 @@ pub fn plan(cluster: &Cluster, goal: Goal) -> Plan {
 
 /// Like [`plan`], and also replaces the `failed` replicas on other nodes, unless the goal is a drain.
 pub fn plan_with_failures(cluster: &Cluster, failed: &FailedReplicas, goal: Goal) -> Plan {
+    plan_with_margin(cluster, failed, goal, 0)
+}
+
+/// Like [`plan_with_failures`], for sizes whose total on a node may be wrong by `margin_bytes`.
+pub(crate) fn plan_with_margin(
+    cluster: &Cluster,
+    failed: &FailedReplicas,
+    goal: Goal,
+    margin_bytes: u64,
+) -> Plan {
     let mut layout = Layout::new(cluster, failed, goal);
     let mut replicas = Layer::new(&mut layout, Unit::Replica);
     let obstacles = repair::run(&mut replicas);
@@ -204,19 +214,19 @@ pub fn plan_with_failures(cluster: &Cluster, failed: &FailedReplicas, goal: Goal
     if goal.scope != Scope::Balance && replicas.steps() == 0 {
         return Plan { moves: Vec::new(), obstacles };
     }
-    even_out(replicas);
+    even_out(replicas, margin_bytes);
 
     layout.restore_leaders();
-    even_out(Layer::new(&mut layout, Unit::Leader));
+    even_out(Layer::new(&mut layout, Unit::Leader), 0);
     Plan { moves: layout.moves(), obstacles }
 }
 
 /// Balances a layer until a pass changes nothing.
-fn even_out(mut layer: Layer<'_, '_>) {
+fn even_out(mut layer: Layer<'_, '_>, load_error: u64) {
     for _ in 0..PASSES_MAX {
         let steps = layer.steps();
         topics::spread(&mut layer);
-        totals::even_out(&mut layer);
+        totals::even_out(&mut layer, load_error);
         if layer.steps() == steps {
             break;
         }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use millrace_replication::BrokerId;
 use millrace_wire::{PartitionId, Uuid};
 
+use super::peak::PeakSize;
+
 /// Optional moves wait for this many rounds after a node has started or stopped.
 pub const SETTLING_ROUNDS: u64 = 10;
 /// Traffic is averaged over about this many rounds.
@@ -63,6 +65,13 @@ impl Traffic {
     }
 }
 
+#[derive(Debug, Default)]
+struct Size {
+    /// This is `None` until a replica has reported its size.
+    peak: Option<PeakSize>,
+    seen_in: u64,
+}
+
 #[derive(Debug)]
 struct Progress {
     copied: Option<u64>,
@@ -88,6 +97,7 @@ pub(super) struct History {
     nodes: BTreeMap<BrokerId, Presence>,
     failed_disks: BTreeMap<(BrokerId, Uuid), DiskFailure>,
     traffic: BTreeMap<PartitionId, Traffic>,
+    sizes: BTreeMap<PartitionId, Size>,
     moves: BTreeMap<PartitionId, Progress>,
     /// The replicas that are leaving each log directory, or have just left it.
     departures: BTreeMap<Uuid, BTreeMap<PartitionId, Departure>>,
@@ -102,6 +112,7 @@ impl History {
         self.nodes.retain(|_, presence| presence.seen_in == previous);
         self.failed_disks.retain(|_, failure| failure.seen_in == previous);
         self.traffic.retain(|_, traffic| traffic.seen_in == previous);
+        self.sizes.retain(|_, size| size.seen_in == previous);
         self.moves.retain(|_, progress| progress.seen_in == previous);
         self.departures.retain(|_, replicas| {
             replicas.retain(|_, departure| departure.seen_in + DELETION_ROUNDS > previous);
@@ -166,6 +177,19 @@ impl History {
             traffic.add(sample);
         }
         (traffic.samples > 0).then_some(traffic.mean)
+    }
+
+    /// Records a partition's size. A round without a report keeps the earlier ones.
+    pub(super) fn observe_size(&mut self, id: PartitionId, bytes: Option<u64>) {
+        let size = self.sizes.entry(id).or_default();
+        size.seen_in = self.round;
+        if let Some(bytes) = bytes {
+            size.peak.get_or_insert_with(|| PeakSize::new(bytes)).add(bytes);
+        }
+    }
+
+    pub(super) fn peak_size(&self, id: PartitionId) -> Option<&PeakSize> {
+        self.sizes.get(&id)?.peak.as_ref()
     }
 
     /// Records the size of a move's new replicas, and returns for how many rounds it has not

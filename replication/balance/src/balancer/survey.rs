@@ -13,7 +13,7 @@ use super::history::{History, SETTLING_ROUNDS, STUCK_ROUNDS};
 use super::{Action, Cancellation, Change, Mode, Pause, Round};
 use crate::cluster::{self, Cluster, Disk, Node, Role};
 use crate::load::LoadReport;
-use crate::planner::{FailedReplicas, Goal, Plan, Scope, plan_with_failures};
+use crate::planner::{FailedReplicas, Goal, Plan, Scope, plan_with_margin};
 
 /// One of the balancer's moves in flight.
 pub(super) struct OwnMove<'a> {
@@ -150,6 +150,7 @@ impl<'a> Survey<'a> {
         let bytes = partition.isr.iter().filter_map(load_on).map(|load| load.bytes).max();
         let sample = load_on(&partition.leader).map(|load| load.traffic);
         let traffic = history.observe_traffic(id, partition.leader, sample);
+        history.observe_size(id, bytes);
         let size = bytes.unwrap_or(0);
 
         let mut replicas = Vec::with_capacity(partition.replicas.len());
@@ -236,9 +237,26 @@ impl<'a> Survey<'a> {
         }
     }
 
-    pub(super) fn plan(&self, scope: Scope) -> Plan {
+    fn plan(&self, scope: Scope, margin_bytes: u64) -> Plan {
         let goal = Goal { scope, replicas_min: 1, is_manual: false };
-        plan_with_failures(&self.cluster, &self.failed, goal)
+        plan_with_margin(&self.cluster, &self.failed, goal, margin_bytes)
+    }
+
+    /// Replaces the partitions' current sizes with their peaks, and plans the optional moves.
+    pub(super) fn plan_balance(&mut self, history: &History) -> Plan {
+        let mut uncertainty: u64 = 0;
+        for (described, (topic, partition)) in
+            self.cluster.partitions.iter_mut().zip(&self.partitions)
+        {
+            if let Some(peak) = history.peak_size(PartitionId::new(topic.id, partition.index)) {
+                described.bytes = Some(peak.bytes());
+                uncertainty += peak.uncertainty() * described.replicas.len() as u64;
+            }
+        }
+
+        // A node's total may be at either end of its uncertain range, and the mean is in the middle.
+        let margin_bytes = uncertainty / self.cluster.nodes.len().max(1) as u64 / 2;
+        self.plan(Scope::Balance, margin_bytes)
     }
 
     /// Plans the repairs, and pauses balancing while a node that is down may return.
@@ -247,7 +265,7 @@ impl<'a> Survey<'a> {
     /// replicas. A lost node from which nothing can move does not count, or it would block all later
     /// repairs.
     pub(super) fn plan_repairs(&mut self, timeout_ms: u64) -> Plan {
-        let plan = self.plan(Scope::Repair);
+        let plan = self.plan(Scope::Repair, 0);
         let Cluster { nodes, partitions } = &mut self.cluster;
         let mut vacated = BTreeSet::<BrokerId>::new();
         for planned in &plan.moves {
@@ -276,7 +294,7 @@ impl<'a> Survey<'a> {
         for down in awaited {
             nodes[down.index].role = Role::Member;
         }
-        self.plan(Scope::Repair)
+        self.plan(Scope::Repair, 0)
     }
 
     /// Keeps optional moves away from unhealthy partitions, and from nodes that cannot keep up.

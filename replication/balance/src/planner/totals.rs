@@ -71,8 +71,9 @@ struct Totals<'t, 'a, 'c> {
     reason: Reason,
 }
 
-/// Makes one pass over the loads of a layer, and then over its counts.
-pub(super) fn even_out(layer: &mut Layer<'_, '_>) {
+/// Makes one pass over the loads of a layer, and then over its counts. A node's load may be wrong
+/// by `load_error`.
+pub(super) fn even_out(layer: &mut Layer<'_, '_>, load_error: u64) {
     let mut nodes = layer.nodes.clone();
     if nodes.len() < 2 {
         return;
@@ -81,7 +82,7 @@ pub(super) fn even_out(layer: &mut Layer<'_, '_>) {
 
     // Measurements fluctuate, so a load is corrected only if it is off by twice the tolerance.
     let mut outliers = nodes.clone();
-    outliers.retain(|node| totals.deviation(*node) > 2 * totals.tolerance);
+    outliers.retain(|node| totals.deviation(*node) > 2 * totals.tolerance + load_error);
     outliers.sort_by_key(|node| Reverse(totals.deviation(*node)));
     for exchange in EXCHANGES {
         for &node in &outliers {

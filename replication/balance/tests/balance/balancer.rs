@@ -29,8 +29,9 @@ struct Rig {
     now_ms: u64,
     /// The free space of each reporting node's disk of 100 GB.
     free: BTreeMap<i32, u64>,
-    /// The traffic of each partition. Its size is always 1 GB.
+    /// The traffic of each partition.
     traffic: [u64; 20],
+    sizes: [u64; 20],
 }
 
 const fn directory(id: BrokerId) -> Uuid {
@@ -53,6 +54,7 @@ impl Rig {
             now_ms: 0,
             free: BTreeMap::new(),
             traffic: [1_000_000; 20],
+            sizes: [GB; 20],
         };
         rig.apply(&controller::bootstrap(rig.state.image(), None, "1"));
         (1..=5).for_each(|id| rig.start(id));
@@ -143,7 +145,8 @@ impl Rig {
     fn report(&self, id: BrokerId) -> LoadReport {
         let replicas = self.partitions().filter(|state| state.isr.contains(&id)).map(|state| {
             let traffic = if state.leader == id { self.traffic[state.index as usize] } else { 0 };
-            (PartitionId::new(TOPIC, state.index), ReplicaLoad { bytes: GB, traffic })
+            let bytes = self.sizes[state.index as usize];
+            (PartitionId::new(TOPIC, state.index), ReplicaLoad { bytes, traffic })
         });
         let disk = DiskReport { id: directory(id), total: 100 * GB, free: self.free[&id.0] };
         LoadReport { disks: vec![disk], replicas: replicas.collect() }
@@ -211,6 +214,28 @@ impl Rig {
                 }
             }
             self.finish_moves();
+        }
+        moves
+    }
+
+    /// Returns `on_first` for the partitions that node 1 has, and `elsewhere` for the others.
+    fn skewed(&self, on_first: u64, elsewhere: u64) -> [u64; 20] {
+        let mut values = [elsewhere; 20];
+        for state in self.partitions().filter(|state| state.replicas.contains(&BrokerId(1))) {
+            values[state.index as usize] = on_first;
+        }
+        values
+    }
+
+    /// Grows each partition by a segment of 1 GB in every `period` rounds, and deletes a segment
+    /// whenever its `retention` allows that. Returns the moves of twelve periods.
+    fn run_with_retention(&mut self, retention: [u64; 20], period: u64) -> Vec<(Reason, u64)> {
+        let mut moves = Vec::new();
+        for _ in 0..12 * period {
+            for (size, retained) in self.sizes.iter_mut().zip(retention) {
+                *size = retained + (*size + GB / period) % GB;
+            }
+            moves.extend(self.run(1));
         }
         moves
     }
@@ -468,6 +493,47 @@ fn large_burst_in_an_idle_cluster_moves_nothing() {
         assert_eq!(rig.run(rounds), []);
         rig.traffic = [0; 20];
         assert_eq!(rig.run(30), []);
+    }
+}
+
+#[test]
+fn sawtooth_of_retention_moves_nothing_even_under_a_new_controller() {
+    for period in [7, 30, 200] {
+        for phase in [GB / 4, GB / 2, GB * 9 / 10] {
+            let mut rig = Rig::balanced();
+            rig.sizes = rig.skewed(GB + phase, GB);
+            rig.balancer = Balancer::default();
+
+            assert_eq!(rig.run_with_retention([GB; 20], period), [], "{period} rounds, {phase}");
+        }
+    }
+}
+
+#[test]
+fn unequal_retention_is_corrected_once_despite_the_sawtooth() {
+    let mut rig = Rig::balanced();
+    let retention = rig.skewed(3 * GB, GB);
+    rig.sizes = rig.skewed(GB / 2, 0);
+    rig.balancer = Balancer::default();
+    rig.run_with_retention(retention, 30);
+
+    for id in (1..=5).map(BrokerId) {
+        let held = rig.partitions().filter(|state| state.replicas.contains(&id));
+        let peak: u64 = held.map(|state| retention[state.index as usize] + GB).sum();
+        // Node 1 began with 48 GB, and the mean is 38.4 GB.
+        assert!((35 * GB..42 * GB).contains(&peak), "node {id} has {peak} bytes");
+    }
+    assert_eq!(rig.run_with_retention(retention, 30), []);
+}
+
+#[test]
+fn lasting_change_of_sizes_is_corrected() {
+    for bytes in [GB / 4, 2 * GB] {
+        let mut rig = Rig::balanced();
+        rig.sizes = rig.skewed(bytes, GB);
+
+        assert!(rig.run(60).iter().any(|(reason, _)| *reason == Reason::Bytes), "{bytes}");
+        assert_eq!(rig.run(60), []);
     }
 }
 

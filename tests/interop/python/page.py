@@ -130,6 +130,7 @@ def tour(it: Cluster, browser: Browser) -> None:
     ]):
         browser.click(link)
         browser.shows(*texts)
+        it.checks.true("only failed checks state a problem", "No connection to the cluster" not in browser.value("document.body.innerText"))
         browser.picture(f"step-{step}")
     browser.click("Overview")
     browser.resize(400)

@@ -12,7 +12,7 @@ use millrace_uring::sys;
 use millrace_wire::PartitionId;
 
 use super::snapshot::Snapshot;
-use crate::admin::peers::{Missing, replica};
+use crate::admin::peers::{Missing, Reports, replica};
 use crate::config::topic_config;
 use crate::metrics::findings::check_of_fault;
 
@@ -216,22 +216,11 @@ impl Finder<'_> {
         let leader = partition.leader;
         PartitionState {
             has_leader: leader != BrokerId::NONE && !self.snapshot.is_lost(leader),
-            is_leader_preferred: partition.is_reassigning()
-                || partition
-                    .replicas
-                    .first()
-                    .is_some_and(|first| *first == leader || self.has_shortened_replicas(*first)),
+            is_leader_preferred: !needs_election(partition, &self.snapshot.reports),
             replicas: established(partition).count(),
             in_sync: partition.isr.iter().filter(|id| !self.snapshot.is_lost(**id)).count(),
             min_isr,
         }
-    }
-
-    /// An election cannot give such a node its leaderships back, and its own finding says what can.
-    fn has_shortened_replicas(&self, node: BrokerId) -> bool {
-        let Some(Ok(report)) = self.snapshot.reports.get(&node) else { return false };
-        let mut checks = report.findings.iter().filter_map(|finding| Check::named(&finding.check));
-        checks.any(|check| check == Check::ReplicaShortened)
     }
 
     fn check_groups(&mut self) {
@@ -358,6 +347,20 @@ impl Finder<'_> {
     }
 }
 
+/// Whether an election could return the partition to its preferred leader.
+fn needs_election(partition: &Partition, reports: &Reports) -> bool {
+    let can_take_over =
+        |first: &BrokerId| *first != partition.leader && !has_shortened_replicas(reports, *first);
+    !partition.is_reassigning() && partition.replicas.first().is_some_and(can_take_over)
+}
+
+/// An election cannot give such a node its leaderships back, and its own finding says what can.
+fn has_shortened_replicas(reports: &Reports, node: BrokerId) -> bool {
+    let Some(Ok(report)) = reports.get(&node) else { return false };
+    let mut checks = report.findings.iter().filter_map(|finding| Check::named(&finding.check));
+    checks.any(|check| check == Check::ReplicaShortened)
+}
+
 /// Returns the replicas without those that a move adds.
 pub(super) fn established(partition: &Partition) -> impl Iterator<Item = &BrokerId> {
     partition.replicas.iter().filter(|id| !partition.adding_replicas.contains(id))
@@ -372,4 +375,41 @@ pub(super) fn is_blocked(snapshot: &Snapshot, partition: &Partition) -> bool {
 
 fn is_throttled(overrides: &Overrides) -> bool {
     overrides.iter().any(|(name, list)| name.ends_with(".throttled.replicas") && !list.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use millrace_net::messages::api_versions::FindingReport;
+
+    use super::*;
+
+    #[test]
+    fn no_election_is_advised_while_the_preferred_leader_has_shortened_replicas() {
+        let [preferred, leader] = [1, 2].map(BrokerId);
+        let partition = Partition {
+            index: 0,
+            replicas: vec![preferred, leader],
+            isr: vec![preferred, leader],
+            leader,
+            directories: Vec::new(),
+            removing_replicas: Vec::new(),
+            adding_replicas: Vec::new(),
+            eligible_leader_replicas: Vec::new(),
+            last_known_elr: Vec::new(),
+            leader_recovery_state: 0,
+            leader_epoch: 1,
+            partition_epoch: 1,
+        };
+        let is_advised = |node, check: Check| {
+            let finding = FindingReport { check: check.name().to_owned(), ..Default::default() };
+            let report = NodeReport { findings: vec![finding], ..Default::default() };
+            needs_election(&partition, &Reports::from([(node, Ok(Arc::new(report)))]))
+        };
+
+        assert!(!is_advised(preferred, Check::ReplicaShortened));
+        assert!(is_advised(leader, Check::ReplicaShortened));
+        assert!(is_advised(preferred, Check::DiskLow));
+    }
 }

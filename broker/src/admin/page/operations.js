@@ -79,6 +79,6 @@ const OPERATION_VIEWS = {
   checks: () => ['', list('Checks', 'checks', { limit: 100 }, [
     textColumn('Check', row => row.result === 'failed' ? link('problem', { id: row.check }, row.check) : row.check),
     textColumn('Result', row => badge({ passed: 'good', failed: SEVERITY_STYLES[row.severity] }[row.result] ?? 'soft', row.result)),
-    words('What a failure means', 'problem'),
+    textColumn('Problem', row => row.result === 'failed' ? styled('name', row.problem) : ''),
   ]), styled('soft', withCode('`millrace doctor` also makes the checks that need a client. A check is partly made while a node’s report is missing.'))],
 };

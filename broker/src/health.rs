@@ -56,6 +56,12 @@ impl StallTimeout {
         self.probe_ms() / 2
     }
 
+    /// The time for which name servers may return a node's previous address. By default it covers
+    /// two layers of caches that keep a name for 30 s each.
+    pub(crate) const fn name_cache_ms(self) -> u64 {
+        self.0.saturating_mul(9)
+    }
+
     /// The time after which a resource is unresponsive.
     pub(crate) const fn unresponsive_ms(self) -> u64 {
         self.0 / 3

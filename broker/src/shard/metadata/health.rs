@@ -40,6 +40,8 @@ pub(super) struct Health {
     /// When this node last responded to the check of a witness.
     pub(super) witnessed_at: Option<Mono>,
     reachability: Tracker,
+    /// When an error is logged if this node is still unreachable.
+    unreachable_error_at: Option<Mono>,
     report: HealthReport,
     /// The report in the last heartbeat.
     sent: HealthReport,
@@ -66,6 +68,7 @@ impl Health {
             witness: Witness::default(),
             witnessed_at: None,
             reachability: Tracker::default(),
+            unreachable_error_at: None,
             report: HealthReport::default(),
             sent: HealthReport::default(),
             is_relieved: false,
@@ -218,17 +221,41 @@ impl MetadataMut<'_> {
             let is_confirmed = tracker.status().is_stalled;
             self.cx.counters.broker_unreachable.set(is_confirmed.into());
             if is_confirmed {
-                error!(
-                    target: target::CLUSTER,
-                    "the other brokers cannot reach listener {}; check advertised.listeners, its \
-                     certificate, the firewall and the MTU",
-                    self.cx.setup.inter_broker
-                );
+                self.schedule_unreachable_error(timeout);
                 // The quorum's leader resigns first, because it may be unable to commit the handover.
                 self.check_health_soon();
+            } else {
+                self.state.health.unreachable_error_at = None;
             }
         }
+
+        let error_at = &mut self.state.health.unreachable_error_at;
+        if is_failing && error_at.take_if(|due| *due <= now).is_some() {
+            error!(
+                target: target::CLUSTER,
+                "the other brokers cannot reach listener {}; check advertised.listeners, its \
+                 certificate, the firewall and the MTU",
+                self.cx.setup.inter_broker
+            );
+        }
         self.update_condition();
+    }
+
+    /// Decides when it becomes an error that this node is unreachable. After a restart, as of a pod,
+    /// name servers may return its previous address for a while.
+    fn schedule_unreachable_error(&mut self, timeout: StallTimeout) {
+        let mut due = self.cx.now.mono;
+        if self.state.health.witnessed_at.is_none() {
+            due = due.plus_ms(timeout.name_cache_ms());
+            warn!(
+                target: target::CLUSTER,
+                "the other brokers cannot reach listener {} yet; either a name server has cached \
+                 this node's previous address, or advertised.listeners, its certificate or the \
+                 firewall is wrong",
+                self.cx.setup.inter_broker
+            );
+        }
+        self.state.health.unreachable_error_at = Some(due);
     }
 
     fn stall_count(&self) -> usize {

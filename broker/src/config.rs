@@ -22,6 +22,7 @@ pub mod broker;
 pub(crate) mod cordon;
 pub mod delegation;
 pub mod describe;
+pub(crate) mod drill;
 pub mod env;
 mod jaas_file;
 pub mod key;

@@ -84,6 +84,8 @@ pub(crate) struct Control {
     /// The number of tasks in a row that have failed.
     pub failures: u32,
     pub cleanup: Cleanup,
+    /// Whether the node serves a rehearsal, whatever its metadata says.
+    pub is_read_only: bool,
     access: Access,
     /// The store's id and the history in the metadata, when they were last compared.
     store_id: Option<Uuid>,
@@ -181,7 +183,7 @@ impl Control {
         let cluster_id = view.cluster_id.to_owned();
         let store_id = self.store_id;
 
-        if access::is_rehearsal(view.image) {
+        if self.is_read_only || access::is_rehearsal(view.image) {
             self.spawn(env, |io| async move {
                 let (owner, _) = Identity::read(&io).await?;
                 // A rehearsal has its own cluster id, so only the store's id is compared.
@@ -360,7 +362,7 @@ impl Control {
         self.access = Access::Unchecked;
 
         let superseded = newest.filter(|backup| access::supersedes(view.image, backup));
-        if access::is_rehearsal(view.image) {
+        if self.is_read_only || access::is_rehearsal(view.image) {
             self.access = Access::Rehearsal;
             let message = "this node serves a rehearsal, and writes nothing to the store";
             env.events.push_back(Event::Problem(None, message.to_owned()));

@@ -197,6 +197,11 @@ impl Tier {
         }
     }
 
+    /// Makes the shard only read the store, as in a rehearsal. Call it before any other method.
+    pub const fn forbid_writes(&mut self) {
+        self.control.is_read_only = true;
+    }
+
     /// Adds or updates a replica. It must be called before a new leader's first append.
     pub fn assign(&mut self, now: Now, assignment: Assignment, log: &Log) {
         self.env.now = now;

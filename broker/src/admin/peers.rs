@@ -14,6 +14,7 @@ use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
 
 use crate::config::membership::host_and_port;
+use crate::config::{View, drill};
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::report::ReportKind;
 use crate::metrics::topics::find_replica;
@@ -214,6 +215,10 @@ fn connect(setup: &Setup, view: &ClusterView, id: BrokerId) -> Result<Client, Mi
             "this node has no settings for its inter-broker listener".to_owned(),
         ));
     };
+
+    if !drill::permits(&View::of(&setup.statics), &address) {
+        return Err(unreachable(drill::NOT_LISTED));
+    }
 
     let security = crate::startup::security_with(config, setup.listener_tls(&config.listener))
         .map_err(|error| Missing::Unreported(error.to_string()))?;

@@ -129,6 +129,7 @@ impl BrokerConfig {
                  reserved for shards"
             )));
         }
+        super::drill::check(view)?;
 
         Ok(Self {
             node_id,

@@ -17,6 +17,8 @@ pub use millrace_text::host_and_port;
 const VOTERS: ListKey = setting!("controller.quorum.voters");
 const JOIN: ListKey = setting!("millrace.join");
 const SERVERS: ListKey = setting!("controller.quorum.bootstrap.servers");
+/// The settings that name a node's controllers, in the order of precedence.
+pub(super) const CONTROLLER_SETTINGS: [ListKey; 3] = [JOIN, SERVERS, VOTERS];
 
 /// An entry of `controller.quorum.voters`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,7 +211,7 @@ impl Membership {
 
 /// Returns the setting through which the node finds its controllers.
 fn naming_setting(view: &View<'_>) -> Option<ListKey> {
-    [JOIN, SERVERS, VOTERS].into_iter().find(|key| !view.list(*key).is_empty())
+    CONTROLLER_SETTINGS.into_iter().find(|key| !view.list(*key).is_empty())
 }
 
 /// Returns the first entry of `controller.quorum.bootstrap.servers`.
@@ -247,7 +249,7 @@ fn voters(view: &View<'_>) -> Result<Vec<StaticVoter>, ConfigError> {
 }
 
 /// Parses the host and port of `[id@][NAME://]host:port`.
-fn address(entry: &str) -> Option<(String, u16)> {
+pub(super) fn address(entry: &str) -> Option<(String, u16)> {
     let (host, port) = entry.rsplit(['@', '/']).next()?.trim().rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
     // Java treats an empty host as localhost.

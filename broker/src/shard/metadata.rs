@@ -17,6 +17,7 @@ mod probes;
 mod proposals;
 mod quorum;
 mod registration;
+mod relocation;
 mod reports;
 mod restart;
 mod view;
@@ -53,6 +54,7 @@ use crate::shard::metadata::log_server::LogServer;
 use crate::shard::metadata::member::Member;
 use crate::shard::metadata::probes::Probes;
 use crate::shard::metadata::quorum::QuorumNode;
+use crate::shard::metadata::relocation::Relocation;
 use crate::shard::metadata::reports::CollectedReports;
 use crate::shard::metadata::voter_placement::VoterPlacement;
 use crate::shard::network::Network;
@@ -151,6 +153,7 @@ pub(crate) struct Metadata {
     bootstrap_records: Option<Vec<Record>>,
     log_server: LogServer,
     probes: Probes,
+    relocation: Relocation,
     /// The usage of each log directory, which only shard 0 records.
     disk_histories: Vec<DiskHistory>,
     health: Health,
@@ -181,6 +184,7 @@ impl Metadata {
             bootstrap_records: None,
             log_server: LogServer::default(),
             probes: Probes::default(),
+            relocation: Relocation::default(),
             disk_histories: Vec::new(),
             health: Health::new(cx),
             identity: Arc::new(Identity::new(seed)),

@@ -5,12 +5,15 @@ usage: membership.py [SITUATION...]
 
 import glob
 import os
+import select
 import shutil
 import signal
+import socket
 import time
 
 from broker import run
 from nodes import numbers, play
+from ports import free_port
 
 
 def await_safe(it):
@@ -221,7 +224,134 @@ def a_disconnected_broker_has_its_grace_period(it):
     it.checks.equal("its state", it.status(controller)[broker.id]["state"], "serving")
 
 
+def start_together(it, nodes):
+    for node in nodes:
+        node.launch(*nodes)
+    it.wait("the nodes are in sync", lambda: all(node.get("/insync") for node in nodes))
+
+
+def back_up(it, count):
+    """Returns the stopped nodes of a cluster with ten tiered records, and a copy of each."""
+    it.settings |= {"millrace.tier.url": f"file://{it.folder}/store", "millrace.tier.upload.interval.ms": 100}
+    originals = list(it.grow(count))
+    it.topic(originals, remote_storage_enable="true")
+    it.write(numbers(0, 10))
+    it.wait("the partition is in the store", lambda: any("manifest" in path for path in stored_objects(it)))
+
+    copies = [it.node() for _ in originals]
+    for original, copy in zip(originals, copies):
+        original.stop()
+        shutil.copytree(original.data, copy.data)
+    return originals, copies
+
+
+def stored_objects(it):
+    return glob.glob(f"{it.folder}/store/**", recursive=True)
+
+
+def await_idle(it, copy):
+    it.wait("the copy stays idle", lambda: "this node is a copy and stays idle" in copy.said())
+
+
+def copies_with_their_own_list_replace_no_original(it):
+    originals, copies = back_up(it, 3)
+    start_together(it, originals)
+    # The third copy can recognize itself only by the other two.
+    originals[2].stop()
+    for copy in copies:
+        await_idle(it, copy.launch(*copies))
+
+    it.start(originals[2])
+    _, status = it.tool("cluster", "status", at=originals[0])
+    it.checks.true(f"the originals are the members: {status}", all(node.address in status for node in originals))
+    it.checks.true("the copies neither exit nor serve", all(copy.process.is_up() and not copy.get("/readyz") for copy in copies))
+
+
+def a_copy_of_a_tiered_single_node_starts_only_without_its_original(it):
+    [original], [copy] = back_up(it, 1)
+    it.start(original)
+    await_idle(it, copy.launch())
+
+    for node in (copy, original):
+        it.checks.true("the node stops cleanly", node.stop())
+    it.start(copy)
+    it.holds(numbers(0, 10))
+
+
+def a_drill_touches_neither_the_old_addresses_nor_the_store(it):
+    originals, copies = back_up(it, 3)
+    listeners = [socket.create_server(("127.0.0.1", node.port)) for node in originals]
+    before = {path: os.stat(path).st_mtime_ns for path in stored_objects(it)}
+    for copy in copies:
+        copy.settings["millrace.drill.nodes"] = ",".join(node.address for node in copies)
+
+    copies[0].launch(*originals)
+    it.wait("the original's list is refused", lambda: "also in millrace.drill.nodes" in copies[0].said())
+
+    # The metadata keeps the old address of the first node while its copy is down.
+    for copy in copies[1:]:
+        copy.launch(*copies)
+    it.wait("two copies serve", lambda: all(copy.get("/readyz") for copy in copies[1:]))
+    it.wait("the page skips the original", lambda: "not in millrace.drill.nodes" in copies[1].get("/cluster"))
+    it.start(copies[0], *copies)
+    it.checks.equal("the old addresses with a connection", select.select(listeners, [], [], 0)[0], [])
+
+    it.write(numbers(10, 20))
+    it.holds(numbers(0, 20))
+    admin = it.admin()
+    admin.delete_topics(["t"])["t"].result(30)
+    for copy in copies:
+        copy.stop()
+    it.checks.equal("the store", {path: os.stat(path).st_mtime_ns for path in stored_objects(it)}, before)
+
+
+def nodes_move_one_at_a_time_with_only_the_new_addresses(it):
+    originals = list(it.grow(3))
+    it.topic(originals)
+    it.write(numbers(0, 10))
+
+    successors = [it.node() for _ in originals]
+    for original, successor in zip(originals, successors):
+        original.stop()
+        os.rename(original.data, successor.data)
+        it.start(successor, *successors)
+    it.holds(numbers(0, 10))
+
+
+def routine_restarts_log_no_error(it):
+    nodes = it.grow(3)
+    it.topic(nodes)
+    for node in nodes:
+        it.write(numbers(0, 10))
+        node.stop()
+        it.write(numbers(0, 10))
+        it.start(node, *nodes)
+
+    for node in nodes:
+        node.stop()
+    start_together(it, nodes)
+    for path in glob.glob(f"{it.folder}/*.err"):
+        with open(path) as log:
+            it.checks.equal("the errors", [line for line in log if " ERROR " in line], [])
+
+
+def an_address_that_has_never_worked_is_a_warning_at_first(it):
+    it.settings["millrace.stall.timeout.ms"] = 1500
+    first = it.add()
+    node = it.node(**{"advertised.listeners": f"PLAINTEXT://127.0.0.1:{free_port()}"}).launch(first)
+
+    def levels():
+        return [line.split()[1] for line in node.said().splitlines() if "cannot reach listener" in line]
+    it.wait("the warning becomes an error", lambda: levels() == ["WARN", "ERROR"])
+
+
 SITUATIONS = [
+    copies_with_their_own_list_replace_no_original,
+    a_copy_of_a_tiered_single_node_starts_only_without_its_original,
+    a_drill_touches_neither_the_old_addresses_nor_the_store,
+    nodes_move_one_at_a_time_with_only_the_new_addresses,
+    routine_restarts_log_no_error,
+    an_address_that_has_never_worked_is_a_warning_at_first,
     a_copy_of_a_running_node_exits,
     a_missing_replica_blocks_the_next_restart,
     a_disconnected_broker_has_its_grace_period,

@@ -450,6 +450,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "How long a node with an empty disk and without --join listens for a cluster that knows its address before it creates a new one, in milliseconds; 0 disables the check.";
     "millrace.drained.nodes" List Some(""), Any, ClusterWide, Used,
         "Ids of the brokers that get no new replicas unless an assignment names them; millrace cluster drain, balance and leave maintain the list.";
+    "millrace.drill.nodes" List Some(""), Any, ReadOnly, Used,
+        "Addresses of all nodes of a restore drill, as host:port. The node connects to no other node, and only reads the object store.";
     "millrace.durability" String Some("page-cache"), OneOf(&["page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
         "What must happen before a write is acknowledged: page-cache writes to the page cache, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch.";
     "millrace.group.metrics.interval.ms" Int Some("5000"), AtLeast(100), ClusterWide, Used,

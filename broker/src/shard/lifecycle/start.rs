@@ -205,6 +205,10 @@ impl Supervisor<'_> {
         image: Arc<Image>,
         deleted_topics: BTreeSet<Uuid>,
     ) {
+        if self.metadata().check_previous_address(&image, &deleted_topics) {
+            return;
+        }
+
         self.lifecycle.start.image = Some(Arc::clone(&image));
         self.lifecycle.start.deleted_topics = deleted_topics;
         let moves = self.resolve_moves();

@@ -79,6 +79,6 @@ pub(super) fn own_route(cx: &Context) -> Option<Route> {
     cx.setup.quorum_endpoint().map(route_to)
 }
 
-fn route_to(endpoint: &Endpoint) -> Route {
+pub(super) fn route_to(endpoint: &Endpoint) -> Route {
     Route { listener: endpoint.name.clone(), host: endpoint.host.clone(), port: endpoint.port }
 }

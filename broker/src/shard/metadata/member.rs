@@ -16,6 +16,7 @@ use crate::shard::metadata::controller::Registration;
 use crate::shard::metadata::identity::own_route;
 use crate::shard::metadata::log_fetcher::LogFetcher;
 use crate::shard::metadata::registration::Phase;
+use crate::shard::metadata::relocation::PREVIOUS_ADDRESS;
 use crate::shard::metadata::{Metadata, MetadataMessage, MetadataMut, forward, proposals};
 use crate::shard::network::{Channel, PeerEvent, Route, can_dial};
 
@@ -195,6 +196,7 @@ impl MetadataMut<'_> {
             (Channel::Witness(broker), event) => {
                 self.on_witness_event(broker, &event);
             }
+            (PREVIOUS_ADDRESS, event) => self.on_previous_address_event(event),
             (_, NeedsRoute) => {
                 let route = self.route_of(channel);
                 let node = self.node_of(channel);

@@ -8,7 +8,7 @@
 //!   therefore forms again after all addresses have changed, and while nodes disagree on
 //!   `inter.broker.listener.name`.
 //! - **Duplicates.** A starting node takes no part in the quorum while another process runs under
-//!   its id.
+//!   its id, or if it is a copy of a running cluster (`relocation.rs`).
 //! - **Discovery.** A node that starts with an empty disk is contacted at once
 //!   (`lifecycle/founding.rs`).
 //!
@@ -147,6 +147,20 @@ impl Probes {
         })
     }
 
+    /// Returns a node at one of the `abandoned` addresses that also runs elsewhere: as this process,
+    /// whose id is `own_id`, or as one that a probe reaches.
+    fn find_original(&self, abandoned: &BTreeSet<Route>, own_id: i32) -> Option<&Responder> {
+        let is_original = |reply: &&Responder| abandoned.contains(&reported_route(reply));
+        self.replies().filter(is_original).find(|original| {
+            let mut copies = self.replies().filter(|reply| !is_original(reply));
+            original.node_id == own_id || copies.any(|copy| copy.node_id == original.node_id)
+        })
+    }
+
+    fn has_reply_at(&self, route: &Route) -> bool {
+        self.all.values().any(|probe| probe.route == *route && probe.reply.is_some())
+    }
+
     /// The id of the metadata directory of node `id`, if a probe reaches that node.
     pub(super) fn directory_of(&self, id: BrokerId) -> Option<Uuid> {
         self.replies().find(|reply| reply.node_id == id.0).map(|reply| reply.directory_id)
@@ -160,6 +174,14 @@ impl MetadataMut<'_> {
         self.schedule_probes(self.cx.now.mono);
     }
 
+    /// Closes the probes of a copy, and holds its Raft traffic for the rest of the process.
+    pub(super) fn stop_probes(&mut self) {
+        self.state.probes.checks_since = Some(self.cx.now.mono);
+        self.state.deadlines.reset(&mut self.state.probes.deadline, None, Timer::Probes);
+        self.update_probes();
+        self.publish_identity();
+    }
+
     fn schedule_probes(&mut self, deadline: Mono) {
         self.state.deadlines.reset(&mut self.state.probes.deadline, Some(deadline), Timer::Probes);
     }
@@ -167,7 +189,7 @@ impl MetadataMut<'_> {
     /// Brings the set of probes up to date and repeats their requests.
     pub(super) fn on_probes_due(&mut self) {
         self.state.probes.deadline = None;
-        if self.cx.is_stopping() {
+        if self.cx.is_stopping() || self.state.relocation.is_copy() {
             return;
         }
         if self.state.quorum_log().is_none() {
@@ -212,8 +234,23 @@ impl MetadataMut<'_> {
         }
     }
 
+    /// The addresses at which the settings say to look for the controllers.
+    pub(super) fn configured_routes(&self) -> impl Iterator<Item = Route> {
+        let setup = &self.cx.setup;
+        let addresses = setup.membership().into_iter().flat_map(|member| &member.controllers);
+        addresses.map(|(host, port)| Route {
+            listener: setup.quorum_listener().to_owned(),
+            host: host.clone(),
+            port: *port,
+        })
+    }
+
     /// The addresses to probe, each with the id of the node that the metadata has there, or -1.
     fn probe_targets(&self) -> BTreeMap<Route, i32> {
+        if self.state.relocation.is_copy() {
+            return BTreeMap::new();
+        }
+
         let own_listener = self.cx.setup.quorum_listener();
         let route = |listener: &str, host: &str, port| Route {
             listener: listener.to_owned(),
@@ -221,16 +258,13 @@ impl MetadataMut<'_> {
             port,
         };
 
-        let configured =
-            self.cx.setup.membership().into_iter().flat_map(|membership| &membership.controllers);
-        let configured = configured.map(|(host, port)| route(own_listener, host, *port));
+        let known = self.configured_routes().chain(self.abandoned_routes());
         let probes = &self.state.probes;
         let callers = probes.callers.iter().filter(|(id, (route, _))| {
             !probes.has_recorded_route(&self.cx.setup, BrokerId(**id), route)
         });
         let callers = callers.map(|(_, (route, _))| route.clone());
-        let mut targets: BTreeMap<_, _> =
-            configured.chain(callers).map(|target| (target, -1)).collect();
+        let mut targets: BTreeMap<_, _> = known.chain(callers).map(|target| (target, -1)).collect();
 
         let voters = self.state.quorum_log().map_or(&[][..], |log| &log.quorum().voters().all);
         for voter in voters {
@@ -263,16 +297,22 @@ impl MetadataMut<'_> {
 
     /// Identifies this node to the target of probe `number`, if its channel is ready and idle.
     pub(super) fn send_probe(&mut self, number: u32) {
-        let channel = Channel::Probe(number);
-        let (Some(probe), Some(own)) = (self.state.probes.all.get(&number), own_route(self.cx))
-        else {
-            return;
-        };
+        let Some(probe) = self.state.probes.all.get(&number) else { return };
+
+        // An empty node joins a caller that expects it. That needs a cluster that was formed with
+        // --join, and a caller that cannot be a copy.
+        let may_invite =
+            self.cx.setup.controller_role().is_none() && self.abandoned_routes().is_empty();
+        self.identify(Channel::Probe(number), if may_invite { probe.expected_id } else { -1 });
+    }
+
+    /// Sends a probe's request. `expected_id` is the node that should respond, or -1.
+    pub(super) fn identify(&mut self, channel: Channel, expected_id: i32) {
+        let Some(own) = own_route(self.cx) else { return };
         if !self.network.peers().is_idle(channel) {
             return;
         }
 
-        let is_joined = self.cx.setup.controller_role().is_none();
         let caller = Caller {
             cluster_id: self.cx.cluster_id.to_string(),
             node_id: self.cx.setup.node_id,
@@ -280,8 +320,7 @@ impl MetadataMut<'_> {
             listener: own.listener,
             host: own.host,
             port: own.port,
-            // Only a cluster that was formed with --join can be joined with --join.
-            expected_id: if is_joined { probe.expected_id } else { -1 },
+            expected_id,
             has_voters: self.state.identity.has_voters,
         };
         let request = ApiVersionsRequest { caller, ..greeting() };
@@ -303,9 +342,7 @@ impl MetadataMut<'_> {
         };
 
         let responder = reply.responder;
-        let is_peer = responder.node_id >= 0
-            && *responder.cluster_id == *self.cx.cluster_id
-            && responder.process_id != self.state.identity.process_id;
+        let is_peer = self.is_peer(&responder);
         if is_peer {
             self.cx.record_peer_clock(
                 BrokerId(responder.node_id),
@@ -314,6 +351,13 @@ impl MetadataMut<'_> {
             );
         }
         self.set_probe_outcome(number, is_peer.then_some(responder));
+    }
+
+    /// Whether a reply comes from another process of this cluster.
+    pub(super) fn is_peer(&self, responder: &Responder) -> bool {
+        responder.node_id >= 0
+            && *responder.cluster_id == *self.cx.cluster_id
+            && responder.process_id != self.state.identity.process_id
     }
 
     /// Records a probe's result. `reply` is `None` unless another process of this cluster
@@ -350,8 +394,16 @@ impl MetadataMut<'_> {
     fn after_probe(&mut self) {
         self.publish_identity();
         let Some(since) = self.state.probes.checks_since else { return };
+        if self.state.relocation.is_copy() {
+            return;
+        }
 
         let node_id = self.cx.setup.node_id;
+        let abandoned = self.abandoned_routes();
+        if let Some(original) = self.state.probes.find_original(&abandoned, node_id).cloned() {
+            return self.stay_idle(&original);
+        }
+
         let duplicate = self.state.probes.replies().find(|reply| reply.node_id == node_id);
         if let Some(duplicate) = duplicate {
             let reason = format!(
@@ -377,6 +429,16 @@ impl MetadataMut<'_> {
                      node waits until that process has stopped"
                 );
             }
+            return;
+        }
+
+        // The old cluster runs, so the configured nodes may be copies that are still starting.
+        let probes = &self.state.probes;
+        let is_silent = |route| !probes.has_reply_at(&route) && Some(route) != own_route(self.cx);
+        if abandoned.iter().any(|route| probes.has_reply_at(route))
+            && self.configured_routes().any(is_silent)
+            && since.plus_ms(START_WAIT_MS) > self.cx.now.mono
+        {
             return;
         }
 

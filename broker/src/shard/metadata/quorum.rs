@@ -154,6 +154,7 @@ impl MetadataMut<'_> {
         self.state.controller = None;
         let member = self.state.member.get_or_insert_with(|| Box::new(Member::new()));
         member.directory = directory;
+        self.state.relocation.record_addresses(stored, self.cx.setup.quorum_listener());
 
         let others = stored.brokers().filter(|broker| broker.id.0 != self.cx.setup.node_id);
         let others = others.filter_map(|broker| broker.endpoint(self.cx.setup.quorum_listener()));

@@ -32,6 +32,7 @@ use tracing::{debug, warn};
 
 use self::progress::{Progress, upload_ms};
 use crate::config::membership::host_and_port;
+use crate::config::{View, drill};
 use crate::logging::target;
 use crate::shard::context::{Context, TokenOwner};
 use crate::shard::network::fetch_size::{FetchSize, LinkSpeed};
@@ -826,6 +827,13 @@ impl Network {
         link.route = route;
         link.node = node;
         link.cause = None;
+
+        let is_permitted = matches!(channel, Channel::Source(..))
+            || drill::permits(&View::of(&cx.setup.statics), &host_and_port(&host, port));
+        if !is_permitted {
+            self.log_unreachable(cx, channel, drill::NOT_LISTED);
+            return self.fail_channel(cx, channel);
+        }
         cx.ops.push(Op::Connect { token: TokenOwner::Peers.token(seq), host, port });
 
         let timeout_ms = self.peers.setup_ms(channel);

@@ -21,8 +21,8 @@ use millrace_tier::{
 use tracing::{info, warn};
 
 use super::Partition;
-use crate::config::setting;
 use crate::config::tier::{broker_defaults, is_secret};
+use crate::config::{View, drill, setting};
 use crate::logging::target;
 use crate::shard::context::{
     Context, Control, ListedOffset, MessageBatch, OwnerResponse, PartitionId, Phase, Recipient,
@@ -61,8 +61,12 @@ enum Origin {
 impl Tiering {
     /// Returns `None` if no store is configured.
     pub(crate) fn new(cx: &mut Context) -> Option<Box<Self>> {
-        let tier =
+        let mut tier =
             Tier::new(cx.setup.tier.clone()?, cx.id.0, TokenOwner::Tier.id(), cx.random.u64());
+        if drill::is_enabled(&View::of(&cx.setup.statics)) {
+            tier.forbid_writes();
+        }
+
         Some(Box::new(Self {
             tier,
             wake_at: None,

@@ -1,0 +1,41 @@
+//! `millrace.drill.nodes`, which confines restored copies of a cluster's nodes to each other.
+//!
+//! A copy has its original's ids, and its metadata has the original's addresses. It therefore dials
+//! only the listed addresses, and never writes to the object store.
+
+use super::key::{ListKey, setting};
+use super::layers::ConfigError;
+use super::membership::{CONTROLLER_SETTINGS, address};
+use super::view::View;
+
+const NODES: ListKey = setting!("millrace.drill.nodes");
+
+/// The reason why a node does not dial an address that [`permits`] rejects.
+pub(crate) const NOT_LISTED: &str = "the address is not in millrace.drill.nodes";
+
+/// Whether this node takes part in a restore drill.
+pub(crate) fn is_enabled(view: &View<'_>) -> bool {
+    !view.list(NODES).is_empty()
+}
+
+/// Whether this node may connect to a node of its cluster at `target`, which is `host:port`.
+pub(crate) fn permits(view: &View<'_>, target: &str) -> bool {
+    let nodes = view.list(NODES);
+    let parse = |entry: &str| address(&entry.to_ascii_lowercase());
+    nodes.is_empty() || nodes.iter().any(|entry| parse(entry) == parse(target))
+}
+
+/// Rejects a malformed list, and settings that still name the original's nodes.
+pub(super) fn check(view: &View<'_>) -> Result<(), ConfigError> {
+    if view.list(NODES).iter().any(|entry| address(entry).is_none()) {
+        return Err(view.statics.refuse(NODES.name(), "comma-separated host:port pairs"));
+    }
+
+    for key in CONTROLLER_SETTINGS {
+        if !view.list(key).iter().all(|entry| permits(view, entry)) {
+            let expected = format!("a list of addresses that are also in {NODES}");
+            return Err(view.statics.refuse(key.name(), &expected));
+        }
+    }
+    Ok(())
+}

@@ -1,5 +1,7 @@
 //! `millrace certs` creates certificates for a test cluster and prints the settings that use them.
 
+mod renew;
+
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -13,13 +15,20 @@ use super::error::CliError;
 use super::output::line;
 
 const DEFAULT_PASSWORD: &str = "changeit";
+/// The file with the CA's key and certificate.
+const CA_KEY_FILE: &str = "ca.key";
+/// A CA whose key is kept outlasts its first certificates by this many days.
+const RENEWABLE_DAYS: u32 = 3_650;
 
 #[derive(Debug, Subcommand)]
 pub enum Certs {
     /// Create a certificate authority (CA) and broker and client certificates, as PEM and PKCS12.
-    /// For tests only: the CA's key is discarded, so it cannot sign more certificates later.
+    /// Without --keep-ca, the CA's key is discarded, so they cannot be renewed.
     #[command(after_help = examples!["certs make --host broker.example --client alice"])]
     Make(Make),
+    /// Replace the broker and client certificates by new ones with the same names and the same CA.
+    #[command(after_help = examples!["certs renew certs --days 90"])]
+    Renew(renew::Renew),
 }
 
 #[derive(Debug, Args)]
@@ -33,6 +42,15 @@ pub struct Make {
     /// A client name, which appears as User:CN=NAME in ACLs and quotas; may be repeated.
     #[arg(long = "client", value_name = "NAME", default_values = ["client"])]
     clients: Vec<String>,
+    /// Write the CA's key to ca.key for `certs renew`, and make the CA last ten years longer.
+    #[arg(long)]
+    keep_ca: bool,
+    #[command(flatten)]
+    signing: Signing,
+}
+
+#[derive(Debug, Args)]
+struct Signing {
     /// The validity period of the certificates.
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = Unit::DAYS.within::<u32>(1..=36_500))]
     days: u32,
@@ -45,8 +63,13 @@ impl Certs {
     pub(super) fn run(self) -> Result<(), CliError> {
         match self {
             Self::Make(make) => make.run(),
+            Self::Renew(renew) => renew.run(),
         }
     }
+}
+
+fn signing_error(error: MakeError) -> CliError {
+    CliError::refused(format!("cannot create the certificate: {error}"))
 }
 
 impl Make {
@@ -61,25 +84,29 @@ impl Make {
         }
 
         let now = WallMs(crate::now_ms());
-        let refused =
-            |error: MakeError| CliError::refused(format!("cannot create the certificate: {error}"));
-        let authority =
-            Authority::new("Millrace test authority", now, self.days).map_err(refused)?;
+        let Signing { days, ref password } = self.signing;
+        let ca_days = if self.keep_ca { days + RENEWABLE_DAYS } else { days };
+        let authority = Authority::new("Millrace test authority", now, ca_days)
+            .map_err(signing_error)?
+            .signing_for(days);
 
         std::fs::create_dir_all(&self.dir)
             .map_err(|error| CliError::refused(format!("{}: {error}", self.dir.display())))?;
         self.write("ca.pem", authority.pem().as_bytes())?;
-        self.write("ca.p12", &authority.pkcs12(&self.password).map_err(refused)?)?;
+        self.write("ca.p12", &authority.pkcs12(password).map_err(signing_error)?)?;
+        if self.keep_ca {
+            self.write(CA_KEY_FILE, authority.export().as_bytes())?;
+        }
 
         let broker = self.hosts.first().map_or("broker", String::as_str);
-        let signed = authority.sign(broker, &self.hosts, Purpose::Broker, &self.password);
-        let signed = signed.map_err(refused)?;
+        let signed = authority.sign(broker, &self.hosts, Purpose::Broker, password);
+        let signed = signed.map_err(signing_error)?;
         self.write("broker.pem", signed.pem.as_bytes())?;
         self.write("broker.p12", &signed.pkcs12)?;
 
         for name in &self.clients {
-            let signed = authority.sign(name, &[], Purpose::Client, &self.password);
-            let signed = signed.map_err(refused)?;
+            let signed = authority.sign(name, &[], Purpose::Client, password);
+            let signed = signed.map_err(signing_error)?;
             self.write(&format!("{name}.pem"), signed.pem.as_bytes())?;
             self.write(&format!("{name}.p12"), &signed.pkcs12)?;
         }
@@ -115,7 +142,7 @@ impl Make {
         let ca = path_of("ca.pem");
         let client = self.clients.first().map_or("client", String::as_str);
         let client_pem = path_of(&format!("{client}.pem"));
-        let password = match self.password.as_str() {
+        let password = match self.signing.password.as_str() {
             DEFAULT_PASSWORD => format!("'{DEFAULT_PASSWORD}'"),
             _ => "that you gave".to_owned(),
         };

@@ -1,20 +1,25 @@
 //! Creates a CA and signed certificates for a test cluster, as PEM and PKCS12.
 //!
-//! It is only suitable for tests. The CA's key is never stored, so it cannot sign or revoke
-//! certificates later.
+//! It is only suitable for tests. The CA cannot revoke certificates.
 
 use std::time::Duration;
 
 use millrace_io::WallMs;
 use p12_keystore::{KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
+use rustls::pki_types::CertificateDer;
 
-/// A certificate authority whose key exists only in memory.
+use crate::certificate::Certificate;
+use crate::keystore::{KeyMaterial, Passwords, read_key};
+
+/// A certificate authority with its key.
 pub struct Authority {
-    issuer: CertifiedIssuer<'static, KeyPair>,
+    issuer: Issuer<'static, KeyPair>,
+    certificate_pem: String,
+    certificate_der: CertificateDer<'static>,
     from: WallMs,
     days: u32,
 }
@@ -57,19 +62,71 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
         let key = KeyPair::generate()?;
-        let issuer = CertifiedIssuer::self_signed(params, key)?;
-        Ok(Self { issuer, from, days })
+        let certificate = params.self_signed(&key)?;
+        Ok(Self {
+            issuer: Issuer::new(params, key),
+            certificate_pem: certificate.pem(),
+            certificate_der: certificate.der().clone(),
+            from,
+            days,
+        })
+    }
+
+    /// Restores a CA from the text of [`Self::export`], or returns `None` if it is another text.
+    /// `now` and `days` apply to the certificates that it signs, as in [`Self::new`].
+    pub fn import(text: &str, now: WallMs, days: u32) -> Option<Self> {
+        let material = read_key(text.as_bytes(), Passwords::default()).ok()?;
+        let certificate_der = material.chain.into_iter().next()?;
+        let certificate = Certificate::read(&certificate_der).ok()?;
+        let name = certificate.common_name?;
+
+        // The text after the key is copied into every keystore, so it must hold no key.
+        let (key_pem, certificate_pem) = text.split_at(text.find("-----BEGIN CERTIFICATE")?);
+        if !certificate.is_authority
+            || certificate.subject != format!("CN={name}")
+            || certificate_pem.contains("PRIVATE KEY")
+        {
+            return None;
+        }
+
+        let from = WallMs(now.0 - DAY_MS);
+        let key = KeyPair::from_pem(key_pem).ok()?;
+        let issuer = Issuer::new(params(&name, &[], from, days).ok()?, key);
+        let certificate_pem = certificate_pem.to_owned();
+        Some(Self { issuer, certificate_pem, certificate_der, from, days })
+    }
+
+    /// Returns the CA's private key and its certificate as PEM.
+    pub fn export(&self) -> String {
+        self.issuer.key().serialize_pem() + &self.certificate_pem
+    }
+
+    /// Sets the validity period of the certificates that it signs. Its own does not change.
+    #[must_use]
+    pub fn signing_for(self, days: u32) -> Self {
+        Self { days, ..self }
+    }
+
+    /// Whether the chain of a keystore names this CA as its issuer.
+    pub fn has_issued(&self, keystore: &KeyMaterial) -> bool {
+        keystore.chain.get(1) == Some(&self.certificate_der)
+    }
+
+    /// Whether the CA is valid for as long as the certificates that it signs.
+    pub fn outlasts_certificates(&self) -> bool {
+        let end_s = (self.from.0 + i64::from(self.days) * DAY_MS) / 1000;
+        Certificate::read(&self.certificate_der).is_ok_and(|own| own.not_after.0 / 1000 >= end_s)
     }
 
     /// Returns the CA certificate as a PEM truststore.
     pub fn pem(&self) -> String {
-        self.issuer.pem()
+        self.certificate_pem.clone()
     }
 
     /// Returns the CA certificate as a PKCS12 truststore.
     pub fn pkcs12(&self, password: &str) -> Result<Vec<u8>, MakeError> {
         let mut store = KeyStore::new();
-        let certificate = p12_keystore::Certificate::from_der(self.issuer.der())?;
+        let certificate = p12_keystore::Certificate::from_der(&self.certificate_der)?;
         store.add_entry("authority", KeyStoreEntry::Certificate(certificate));
         Ok(store.writer(password).write()?)
     }
@@ -98,7 +155,7 @@ impl Authority {
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
 
-        let chain = [certificate.der(), self.issuer.der()]
+        let chain = [certificate.der(), &self.certificate_der]
             .map(|der| p12_keystore::Certificate::from_der(der));
         let chain = chain.into_iter().collect::<Result<Vec<_>, _>>()?;
         let private = PrivateKey::from_der(key.serialized_der())?;
@@ -108,7 +165,7 @@ impl Authority {
         store.add_entry(name, KeyStoreEntry::PrivateKeyChain(entry));
 
         Ok(Signed {
-            pem: format!("{}{}{}", key.serialize_pem(), certificate.pem(), self.issuer.pem()),
+            pem: format!("{}{}{}", key.serialize_pem(), certificate.pem(), self.certificate_pem),
             pkcs12: store.writer(password).write()?,
         })
     }

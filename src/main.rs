@@ -114,6 +114,8 @@ fn start(loaded: Loaded, flags: Serve) -> Result<(), Box<dyn Error>> {
     startup::restored::claim(&loaded, &machine)
         .map_err(|error| format!("cannot start from the restored directory: {error}"))?;
 
+    let restart_flags = flags.clone();
+
     // Only a node whose settings name a cluster waits for it while serving health checks.
     let may_wait = loaded.config.membership.is_some();
     let join = || join(loaded, flags, &machine);
@@ -124,7 +126,7 @@ fn start(loaded: Loaded, flags: Serve) -> Result<(), Box<dyn Error>> {
     };
 
     startup::founding::resolve_bootstrap_server(&mut loaded);
-    run(loaded, admin, &machine)
+    run(loaded, restart_flags, admin, &machine)
 }
 
 /// Lets SIGTERM and SIGINT end the first process of a container, for which the kernel discards
@@ -311,12 +313,18 @@ fn log_config_warnings(loaded: &Loaded) {
 }
 
 /// Runs the server until it stops. If it has discovered a cluster to join, the process restarts.
-fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Box<dyn Error>> {
+fn run(
+    loaded: Loaded,
+    flags: Serve,
+    admin: Option<Admin>,
+    machine: &Machine,
+) -> Result<(), Box<dyn Error>> {
     info!(target: target::SERVER, "starting Millrace {}", version::description());
     log_config_warnings(&loaded);
 
     let config = loaded.config.clone();
     let server = Server::start(loaded, machine)?;
+    serve_failover_checks(&server, flags, &config);
     log_addresses(server.bound(), &config);
 
     if let Some(admin) = admin {
@@ -349,6 +357,17 @@ fn run(loaded: Loaded, admin: Option<Admin>, machine: &Machine) -> Result<(), Bo
     info!(target: target::SERVER, "stopped cleanly");
     logging::flush();
     Ok(())
+}
+
+fn serve_failover_checks(server: &Server, flags: Serve, running: &BrokerConfig) {
+    // A pipe cannot be read twice, so the running configuration takes its place.
+    let is_piped = flags.config.as_ref().is_some_and(|path| !path.is_file());
+    let piped = is_piped.then(|| running.clone());
+    let read = move || piped.clone().or_else(|| Some(read_config(flags.clone()).ok()?.config));
+
+    if let Err(error) = server.serve_failover_checks(read) {
+        warn!(target: target::SERVER, %error, "cannot start the thread for doctor's checks");
+    }
 }
 
 fn log_addresses(bound: &Bound, config: &BrokerConfig) {

@@ -3,6 +3,8 @@
 //!
 //! All shards share it. An existing connection keeps the state that it started with.
 
+pub(crate) mod replacement;
+
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -154,6 +156,39 @@ impl ListenerTls {
         Ok(Some(replacement))
     }
 
+    /// Returns the settings in use.
+    pub(crate) fn config(&self) -> TlsConfig {
+        self.current().config.clone()
+    }
+
+    /// Whether these are the contents of the files in use.
+    pub(crate) fn has_files(&self, files: &StoreFiles) -> bool {
+        self.current().files == *files
+    }
+
+    /// Returns a connector with the current stores that resumes none of the listener's sessions.
+    pub(crate) fn isolated_connector(
+        &self,
+        now: WallMs,
+    ) -> Result<millrace_tls::Connector, TlsError> {
+        self.clock.set(now);
+        Ok(self.copy_state()?.context.connector)
+    }
+
+    /// Builds the current state again. The lock is released first, because a shard may wait for it.
+    fn copy_state(&self) -> Result<TlsState, TlsError> {
+        let current = self.current();
+        let config = current.config.clone();
+        let files = current.files.clone();
+        drop(current);
+
+        TlsState::new(config, files, &self.clock)
+    }
+
+    pub(crate) fn into_state(self) -> TlsState {
+        self.current.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Makes new connections use this state.
     pub fn replace(&self, replacement: TlsState) {
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = replacement;
@@ -165,6 +200,12 @@ impl TlsState {
         let context =
             config.context(files.keystore.as_deref(), files.truststore.as_deref(), clock)?;
         Ok(Self { rules: config.rules(), config, files, context })
+    }
+
+    /// Builds a context that shares no sessions, because a resumed session verifies no certificate.
+    fn isolated_context(&self, now: WallMs) -> Result<TlsContext, TlsError> {
+        let StoreFiles { keystore, truststore } = &self.files;
+        self.config.context(keystore.as_deref(), truststore.as_deref(), &Clock::at(now))
     }
 
     /// Returns the certificate that will be presented to clients.

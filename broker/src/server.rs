@@ -6,6 +6,7 @@
 mod addresses;
 mod cpus;
 mod directories;
+mod failover;
 pub(crate) mod keystores;
 mod memory;
 mod shard_cpu;
@@ -254,6 +255,17 @@ impl Server {
         watchdog::start(&bound.setup, &threads, &locks, &observations)
             .map_err(ServerError::Watchdog)?;
         Ok(Self { shards: threads, bound, _locks: locks, _cpus: cpus })
+    }
+
+    /// Lets `doctor` make this node try new connections and check its files. Only one server of a
+    /// process may call this.
+    ///
+    /// `read_config` reads the configuration as a restart would, and returns `None` if it is invalid.
+    pub fn serve_failover_checks(
+        &self,
+        read_config: impl Fn() -> Option<BrokerConfig> + Send + 'static,
+    ) -> io::Result<()> {
+        failover::start(Arc::clone(&self.bound.setup), Box::new(read_config))
     }
 
     /// Returns the bound addresses.

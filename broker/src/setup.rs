@@ -333,7 +333,7 @@ impl Setup {
     }
 
     /// Returns the name and the TLS state of each listener that this node serves or dials with TLS.
-    fn tls_listeners(&self) -> impl Iterator<Item = (&str, &listener_tls::ListenerTls)> {
+    pub(crate) fn tls_listeners(&self) -> impl Iterator<Item = (&str, &listener_tls::ListenerTls)> {
         let own =
             self.listeners.iter().map(|listener| listener.name.as_str()).zip(&self.shared.tls);
         let all = own.chain([(self.quorum_listener(), &self.shared.controller_tls)]);

@@ -3,6 +3,7 @@
 
 pub(crate) mod clock;
 pub mod descriptors;
+pub(crate) mod failover;
 pub mod limits;
 pub mod memory;
 pub(crate) mod replication_use;

@@ -63,6 +63,14 @@ fn security(config: &PeerConfig) -> Result<Security, ListenerTlsError> {
     security_with(config, None)
 }
 
+/// Reads the keystores again, because they may be repaired while a node waits. A file that cannot be
+/// used, perhaps because it is being written, leaves `current` unchanged.
+fn reload_security(config: &PeerConfig, current: &mut Security) {
+    if let Ok(reloaded) = security(config) {
+        *current = reloaded;
+    }
+}
+
 /// Like [`security`], but it reads the keystores only if the caller has no `current` ones.
 pub(crate) fn security_with(
     config: &PeerConfig,

@@ -1,6 +1,8 @@
 //! `millrace doctor` takes a snapshot of a cluster and checks it. It changes nothing.
 
+mod check;
 mod data;
+mod failover;
 mod faults;
 mod nodes;
 pub(crate) mod probe;
@@ -89,6 +91,8 @@ pub(crate) fn check(probe: &Probe, snapshot: &Snapshot) -> Report {
         nodes::brokers(&mut report, cluster, now_ms());
         nodes::quorum(&mut report, cluster);
         faults::nodes(&mut report, cluster, now_ms());
+        failover::nodes(&mut report, cluster);
+        failover::defaults(&mut report, cluster);
         data::partitions(&mut report, cluster);
         nodes::racks(&mut report);
         data::moves(&mut report, cluster);

@@ -14,8 +14,17 @@ pub(crate) fn request(
     broker: &mut Client,
     wanted: ApiVersionsRequest,
 ) -> Result<Option<NodeReport>, CliError> {
+    request_as(broker, CLIENT_ID, wanted)
+}
+
+/// Like [`request`], for a report that is selected by the name of the client's software.
+pub(crate) fn request_as(
+    broker: &mut Client,
+    software: &str,
+    wanted: ApiVersionsRequest,
+) -> Result<Option<NodeReport>, CliError> {
     let response = broker.call(&ApiVersionsRequest {
-        client_software_name: CLIENT_ID.to_owned(),
+        client_software_name: software.to_owned(),
         client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
         ..wanted
     })?;

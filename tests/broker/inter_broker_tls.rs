@@ -1,18 +1,25 @@
 //! Nodes whose only listener requires TLS, a login and ACLs.
 
+mod renewal;
+
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use crate::support::{Broker, MILLRACE, wait_until};
 
 const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 const ANY_PORT: &str = "SASL_SSL://127.0.0.1:0";
 
-/// Runs the program in `dir`. Returns its standard output, or its standard error if it fails.
-fn run(dir: &Path, line: &str) -> Result<String, String> {
+/// Runs the program in `dir`.
+fn output(dir: &Path, line: &str) -> Output {
     let mut command = Command::new(MILLRACE);
     command.current_dir(dir).env("MILLRACE_COMMAND_CONFIG", "client.properties");
-    let output = command.args(line.split(' ')).output().unwrap();
+    command.args(line.split(' ')).output().unwrap()
+}
+
+/// Returns the program's standard output, or its standard error if it fails.
+fn run(dir: &Path, line: &str) -> Result<String, String> {
+    let output = output(dir, line);
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
@@ -26,7 +33,7 @@ fn prepare(dir: &Path) {
     let trust = format!("ssl.truststore.type=PEM\nssl.truststore.location={path}/certs/ca.pem");
     let user = "sasl.mechanism=PLAIN\nsasl.username=node\nsasl.password=secret";
     write("client", format!("{trust}\nsecurity.protocol=SASL_SSL\n{user}\n"));
-    run(dir, "certs make").unwrap();
+    run(dir, "certs make --keep-ca").unwrap();
 
     for (name, login) in [
         ("node", "username=node password=secret"),

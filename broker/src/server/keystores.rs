@@ -31,9 +31,8 @@ pub struct ListenerTlsError {
     problem: Box<TlsError>,
 }
 
-/// Sets up TLS for the listeners.
-pub(super) fn open_all(config: &BrokerConfig, now: WallMs) -> Result<Listeners, ListenerTlsError> {
-    let mut tls_by_name = BTreeMap::new();
+/// Returns the name and the settings of each listener that this node serves or dials with TLS.
+pub(super) fn configured(config: &BrokerConfig) -> impl Iterator<Item = (&String, &TlsConfig)> {
     let listeners = config.listeners.security.iter();
     let listeners = listeners.map(|(name, security)| (name, security.tls.as_ref()));
     let controllers = config
@@ -43,8 +42,13 @@ pub(super) fn open_all(config: &BrokerConfig, now: WallMs) -> Result<Listeners, 
         .map(|member| &member.to_controllers);
     let controllers = controllers.map(|peer| (&peer.listener, peer.tls.as_ref()));
 
-    for (name, tls) in listeners.chain(controllers) {
-        let Some(tls) = tls else { continue };
+    listeners.chain(controllers).filter_map(|(name, tls)| Some((name, tls?)))
+}
+
+/// Sets up TLS for the listeners.
+pub(super) fn open_all(config: &BrokerConfig, now: WallMs) -> Result<Listeners, ListenerTlsError> {
+    let mut tls_by_name = BTreeMap::new();
+    for (name, tls) in configured(config) {
         let state = open(name, tls)?;
 
         let obsolete = tls.obsolete_protocols().join(", ");
@@ -91,7 +95,7 @@ pub(crate) fn open(name: &str, tls: &TlsConfig) -> Result<ListenerTls, ListenerT
     )
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, StoreFileError> {
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, StoreFileError> {
     let with_path = |error| StoreFileError::Load(path.to_owned(), error);
     let length = std::fs::metadata(path).map_err(with_path)?.len();
     if length > STORE_BYTES_MAX {

@@ -188,6 +188,7 @@ impl Supervisor<'_> {
 
         self.cx.phase = Phase::Starting;
         if self.cx.id == ShardId(0) {
+            self.network.watch_certificates(self.cx);
             self.begin_start();
         }
     }
@@ -408,7 +409,7 @@ impl Supervisor<'_> {
 
         self.schedule_checkpoint();
         if self.cx.id == ShardId(0) {
-            self.network.watch_certificates(self.cx);
+            self.network.apply_dynamic_certificates(self.cx);
             self.begin_offset_files();
             self.metadata().report_cordoned();
         }

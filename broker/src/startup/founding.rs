@@ -21,9 +21,9 @@ use millrace_uring::sys::block_stop_signals;
 use tracing::warn;
 
 use super::join::{WAIT_MAX, id_of_directory, id_of_joined};
-use super::{CLIENT_ID, StartupError, restored, security};
+use super::{CLIENT_ID, StartupError, reload_security, restored, security};
 use crate::config::membership::{NamedController, bootstrap_server, host_and_port};
-use crate::config::{BrokerConfig, Listener, Loaded, View};
+use crate::config::{BrokerConfig, Listener, Loaded, PeerConfig, View};
 use crate::logging::target;
 use crate::setup::METADATA_DIRECTORY;
 use crate::shard::network::channels::greeting;
@@ -102,7 +102,7 @@ pub fn plan(
     }
 
     if !is_founder {
-        wait_for_cluster(&others, &security, &caller, log)?;
+        wait_for_cluster(&others, &membership.to_controllers, security, &caller, log)?;
         return Ok(StartPlan::Join);
     }
 
@@ -168,12 +168,13 @@ impl JoinList {
 /// Calls the other nodes, of which the first is the founder, until one of them is in a cluster.
 fn wait_for_cluster(
     others: &[String],
-    security: &Security,
+    peer_config: &PeerConfig,
+    mut security: Security,
     caller: &Caller,
     log: fn(&str),
 ) -> Result<(), StartupError> {
     let founder = others.first().expect("the list has another node");
-    let probe = {
+    let probe = |security: &Security| {
         let founder = founder.clone();
         let security = security.clone();
         let caller = caller.clone();
@@ -190,7 +191,7 @@ fn wait_for_cluster(
     let mut has_logged_wait = false;
 
     loop {
-        let Err(errors) = race(others, Stragglers::Abandon, block_stop_signals, probe.clone())
+        let Err(errors) = race(others, Stragglers::Abandon, block_stop_signals, probe(&security))
         else {
             return Ok(());
         };
@@ -212,6 +213,7 @@ fn wait_for_cluster(
             ));
         }
         std::thread::sleep(PAUSE);
+        reload_security(peer_config, &mut security);
     }
 }
 

@@ -15,7 +15,7 @@ use millrace_replication::controller::supported_features;
 use millrace_uring::sys::block_stop_signals;
 use millrace_wire::Uuid;
 
-use super::{CLIENT_ID, StartupError, security};
+use super::{CLIENT_ID, StartupError, reload_security, security};
 use crate::config::Membership;
 use crate::config::membership::host_and_port;
 use crate::setup::METADATA_DIRECTORY;
@@ -58,7 +58,7 @@ pub fn claim_id(
 ) -> Result<i32, StartupError> {
     let address = |(host, port): &(String, u16)| host_and_port(host, *port);
     let seeds = cluster.controllers.iter().map(address).collect::<Vec<_>>();
-    let security = security(&cluster.to_controllers)?;
+    let mut security = security(&cluster.to_controllers)?;
 
     let started = Instant::now();
     let mut has_reported = false;
@@ -84,6 +84,7 @@ pub fn claim_id(
             report(&format!("waiting for the cluster: {error}; {hint}"));
         }
         std::thread::sleep(PAUSE);
+        reload_security(&cluster.to_controllers, &mut security);
     }
 }
 

@@ -55,6 +55,9 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
         };
 
         report.racks.add_partition(state, &isr.iter().copied());
+        if state.in_sync < state.replicas && state.in_sync == state.min_isr {
+            report.lacks_spare.insert("partitions need every in-sync replica");
+        }
         if let Some(check) = state.availability() {
             report.add(check, subject);
         }
@@ -163,4 +166,44 @@ fn brokers_with_shortened_replicas(cluster: &ClusterState) -> BTreeSet<i32> {
         findings.any(|finding| Check::named(&finding.check) == Some(Check::ReplicaShortened))
     });
     shortened.map(|(id, _)| *id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_net::messages::api_versions::{FindingReport, NodeReport};
+
+    use super::*;
+
+    /// Returns a cluster with one partition, which broker 2 leads although broker 1 is preferred.
+    fn cluster_with_isr(isr: &[i32]) -> ClusterState {
+        let mut cluster = ClusterState::with_brokers(3);
+        let key = TopicPartition { topic: "t".into(), index: 0 };
+        let partition = cluster.partitions.entry(key).or_default();
+        partition.leader_id = 2;
+        partition.replica_nodes = vec![1, 2, 3];
+        partition.isr_nodes = isr.to_vec();
+        cluster
+    }
+
+    #[test]
+    fn no_election_is_advised_for_a_shortened_preferred_replica() {
+        for (shortened, is_advised) in [(1, false), (3, true)] {
+            let check = Check::ReplicaShortened.name().to_owned();
+            let findings = vec![FindingReport { check, ..FindingReport::default() }];
+            let mut cluster = cluster_with_isr(&[1, 2, 3]);
+            cluster.brokers.get_mut(&shortened).unwrap().health =
+                Ok(Some(NodeReport { findings, ..NodeReport::default() }));
+
+            let mut report = Report::default();
+            partitions(&mut report, &cluster);
+            assert_eq!(report.json().to_string().contains("partition elect"), is_advised);
+        }
+    }
+
+    #[test]
+    fn a_partition_at_its_minimum_does_not_survive_another_loss() {
+        let mut report = Report::default();
+        partitions(&mut report, &cluster_with_isr(&[2]));
+        assert_eq!(report.json()["survives_node_loss"], false);
+    }
 }

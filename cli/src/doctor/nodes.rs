@@ -156,6 +156,9 @@ pub(super) fn quorum(report: &mut Report, cluster: &ClusterState) {
         .partition(|voter| silence_ms(quorum, voter).is_none_or(|ms| ms > VOTER_SILENCE_MS));
     let running: Vec<_> = running.iter().map(|voter| voter.replica_id).collect();
     report.racks.add_voters(&running, voters.len());
+    if !down.is_empty() && running.len() <= voters.len() / 2 + 1 {
+        report.lacks_spare.insert("the quorum needs every running voter");
+    }
     for voter in down {
         report.add(
             Check::VoterDown,

@@ -1,11 +1,14 @@
 //! The findings of `millrace doctor`, as text and as JSON.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use millrace_checks::racks::Racks;
 use millrace_checks::{Check, Severity};
 use serde_json::{Value, json};
 
+use super::check::AnyCheck;
+use super::failover::Survival;
 use super::snapshot::Outcome;
 use crate::error::CliError;
 use crate::output::{self, Output};
@@ -23,17 +26,20 @@ struct Unchecked {
 /// The failed checks, each with the subjects that it applies to.
 #[derive(Default)]
 pub(crate) struct Report {
-    findings: Vec<(Check, Vec<String>)>,
+    findings: Vec<(AnyCheck, Vec<String>)>,
     unchecked: Vec<Unchecked>,
     pub(super) cluster_id: Option<String>,
     pub(super) brokers: usize,
     pub(super) partitions: usize,
     pub(super) racks: Racks,
+    /// The reasons why no node can be spared that have no check of their own.
+    pub(super) lacks_spare: BTreeSet<&'static str>,
 }
 
 impl Report {
     /// Records that `subject` has a problem. Errors precede warnings, and causes their effects.
-    pub(super) fn add(&mut self, check: Check, subject: impl Display) {
+    pub(super) fn add(&mut self, check: impl Into<AnyCheck>, subject: impl Display) {
+        let check = check.into();
         if let Some((_, subjects)) = self.findings.iter_mut().find(|(other, _)| *other == check) {
             subjects.push(subject.to_string());
         } else {
@@ -43,8 +49,13 @@ impl Report {
     }
 
     /// Records that checks could not be made for `subject`. This alone is not a problem.
-    pub(super) fn skip(&mut self, subject: impl Display, checks: &[Check], reason: &str) {
-        let checks: Vec<_> = checks.iter().map(|check| check.name()).collect();
+    pub(super) fn skip(
+        &mut self,
+        subject: impl Display,
+        checks: &[impl Into<AnyCheck> + Copy],
+        reason: &str,
+    ) {
+        let checks: Vec<_> = checks.iter().map(|&check| check.into().name()).collect();
         let subject = subject.to_string();
         match self
             .unchecked
@@ -60,11 +71,17 @@ impl Report {
         }
     }
 
+    /// Whether a check could not be made for some subject.
+    pub(super) fn has_skipped(&self, check: impl Into<AnyCheck>) -> bool {
+        let name = check.into().name();
+        self.unchecked.iter().any(|unchecked| unchecked.checks.contains(&name))
+    }
+
     /// Returns the result of a query, or reports that it is missing and which checks depend on it.
     pub(super) fn require<'a, T>(
         &mut self,
         query: impl Display,
-        dependent: &[Check],
+        dependent: &[impl Into<AnyCheck> + Copy],
         outcome: &'a Outcome<T>,
     ) -> Option<&'a T> {
         if let Err(error) = outcome {
@@ -110,6 +127,7 @@ impl Report {
         let is_strict = false;
         json!({
             "healthy": self.failed(is_strict).is_empty(),
+            "survives_node_loss": Survival::of(self).known(),
             "cluster_id": self.cluster_id,
             "brokers": self.brokers,
             "partitions": self.partitions,
@@ -157,6 +175,7 @@ impl Report {
         let errors = self.failed(is_strict).len();
         let warnings = self.findings.len() - errors;
         if let Some(id) = &self.cluster_id {
+            lines.push(Survival::of(self).to_string());
             lines.push(format!(
                 "cluster {id}  brokers {brokers}  partitions {partitions}  errors {errors}  warnings {warnings}"
             ));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use millrace_net::messages::api_versions::NodeReport;
 use millrace_net::messages::describe_cluster::DescribeClusterBroker;
+use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
 use millrace_net::messages::describe_quorum::ResponsePartitionData;
 use millrace_net::messages::list_groups::ListedGroup;
@@ -14,8 +15,8 @@ use millrace_text::host_and_port;
 use millrace_tls::Certificate;
 use millrace_wire::TopicPartition;
 
-use super::faults;
 use super::probe::{Pending, Probe};
+use super::{failover, faults};
 use crate::brokers::status;
 use crate::cluster::is_same_node;
 use crate::config::{self, MIN_ISR, TopicSettings};
@@ -73,6 +74,10 @@ pub(crate) struct Broker {
     pub log_starts: Outcome<LogStarts>,
     /// The problems that the node has found itself, if it is of a version that reports them.
     pub health: Outcome<Option<NodeReport>>,
+    /// The results of its new connections and of reading its files, under the same condition.
+    pub failover: Outcome<Option<NodeReport>>,
+    /// Its defaults for new topics.
+    pub defaults: Outcome<Vec<DescribeConfigsResourceResult>>,
 }
 
 /// Identifies the server that responds at a broker's address.
@@ -146,6 +151,9 @@ impl ClusterState {
             let log_starts =
                 probe.query(&address, move |cluster| overtaken::log_starts(cluster, id, &topics));
             let health = probe.query(&address, faults::request);
+            let failover = probe.query(&address, failover::request);
+            let defaults =
+                probe.query(&address, move |cluster| failover::request_defaults(cluster, id));
             move || {
                 let broker = Broker {
                     address,
@@ -156,6 +164,8 @@ impl ClusterState {
                     commits: commits.wait(),
                     log_starts: log_starts.wait(),
                     health: health.wait(),
+                    failover: failover.wait(),
+                    defaults: defaults.wait(),
                 };
                 (id, broker)
             }
@@ -182,5 +192,36 @@ impl ClusterState {
     /// Whether the broker's advertised address leads to this cluster.
     pub(crate) fn reaches(&self, broker: &Broker) -> bool {
         broker.identity.as_ref().is_ok_and(|identity| identity.cluster_id == self.id)
+    }
+}
+
+#[cfg(test)]
+impl ClusterState {
+    /// Returns a healthy cluster without topics, whose brokers have the ids from 1 to `count`.
+    pub(super) fn with_brokers(count: i32) -> Self {
+        let broker = |node_id| Broker {
+            address: String::new(),
+            rack: None,
+            identity: Ok(Identity { cluster_id: None, certificates: Vec::new() }),
+            log_dirs: Ok(Vec::new()),
+            groups: Ok(Vec::new()),
+            commits: Ok(Vec::new()),
+            log_starts: Ok(LogStarts::new()),
+            health: Ok(None),
+            failover: Ok(Some(NodeReport { node_id, ..NodeReport::default() })),
+            defaults: Ok(Vec::new()),
+        };
+
+        Self {
+            address: String::new(),
+            id: None,
+            partitions: Partitions::new(),
+            brokers: (1..=count).map(|id| (id, broker(id))).collect(),
+            registered: Ok(Vec::new()),
+            quorum: Ok(ResponsePartitionData::default()),
+            moves: Ok(BTreeMap::new()),
+            settings: Ok(TopicSettings::new()),
+            transactions: Ok(Vec::new()),
+        }
     }
 }

@@ -31,14 +31,17 @@ pub enum Scope {
 }
 
 macro_rules! checks {
-    ($($variant:ident $name:literal $severity:ident $scope:ident, $problem:literal, $remedy:expr;)*) => {
-        /// A kind of problem. Causes are ordered before their effects.
+    (
+        $(#[$attribute:meta])* enum $catalog:ident;
+        $($variant:ident $name:literal $severity:ident $scope:ident, $problem:literal, $remedy:expr;)*
+    ) => {
+        $(#[$attribute])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Check {
+        pub enum $catalog {
             $(#[doc = $problem] $variant,)*
         }
 
-        impl Check {
+        impl $catalog {
             /// All checks, in order.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
@@ -66,22 +69,24 @@ macro_rules! checks {
             pub const fn remedy(self) -> &'static str {
                 match self { $(Self::$variant => $remedy,)* }
             }
+
+            /// Returns the check with this name. A newer node may report one that is unknown here.
+            pub fn named(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|check| check.name() == name)
+            }
         }
     };
 }
-
-impl Check {
-    /// Returns the check with this name. A newer node may report one that is unknown here.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|check| check.name() == name)
-    }
-}
+pub(crate) use checks;
 
 const FREE_SPACE: &str = "Enlarge the disk, lower retention.bytes or retention.ms, or use `millrace topic trim` or \
     `millrace partition move`. Do not delete segment files by hand.";
 const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
 
 checks! {
+    /// A kind of problem. Causes are ordered before their effects.
+    enum Check;
+
     Unreachable "unreachable" Error Client,
         "No connection to the cluster works.",
         "Check that a node runs at this address, and that no firewall blocks it. If it accepts \
@@ -294,14 +299,18 @@ checks! {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failover::FailoverCheck;
 
     #[test]
     fn the_manual_lists_every_check_under_its_severity() {
         let manual = include_str!("../../../docs/TROUBLESHOOTING.md");
-        for check in Check::ALL {
-            let column = if check.severity() == Severity::Error { 2 } else { 3 };
+        let general = Check::ALL.iter().map(|check| (check.name(), check.severity()));
+        let failover = FailoverCheck::ALL.iter().map(|check| (check.name(), check.severity()));
+
+        for (name, severity) in general.chain(failover) {
+            let column = if severity == Severity::Error { 2 } else { 3 };
             let mut cells = manual.lines().filter_map(|line| line.split('|').nth(column));
-            assert!(cells.any(|cell| cell.contains(&format!("`{}`", check.name()))), "{check:?}");
+            assert!(cells.any(|cell| cell.contains(&format!("`{name}`"))), "{name}");
         }
     }
 }

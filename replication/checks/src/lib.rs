@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod catalog;
+pub mod failover;
 pub mod forecast;
 pub mod racks;
 pub mod rules;

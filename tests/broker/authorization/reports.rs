@@ -24,6 +24,27 @@ fn request(connection: &mut Connection, kind: ReportKind) -> (i16, NodeReport) {
 }
 
 #[test]
+fn the_failover_checks_need_a_login_and_describe_configs() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
+    let mut user = open(broker.address, "some");
+    let request = ApiVersionsRequest {
+        client_software_name: "millrace-failover-check".to_owned(),
+        client_software_version: "1".to_owned(),
+        ..Default::default()
+    };
+
+    for connection in [&mut broker.connect(), &mut user] {
+        assert_eq!(connection.request(&request, 3).unwrap().error_code, CLUSTER_DENIED);
+    }
+
+    let mut admin = open(broker.address, "admin");
+    allow(&mut admin, Operation::DescribeConfigs, ResourceKind::Cluster, CLUSTER_NAME);
+    let report = user.request(&request, 3).unwrap().report;
+    assert!(!report.release.is_empty() && report.findings.is_empty(), "{report:?}");
+}
+
+#[test]
 fn a_report_needs_a_login_and_the_permission_for_its_kind() {
     let dir = tempfile::tempdir().unwrap();
     // Even as a super user, a client that has not logged in must be denied.

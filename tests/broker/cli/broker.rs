@@ -63,7 +63,8 @@ impl CliBroker {
             node.wait_ready();
         }
         wait_until("all vote", || {
-            first.admin_get("/insync").0.contains("200") && first.findings("").is_empty()
+            first.admin_get("/insync").0.contains("200")
+                && first.findings("").iter().all(|check| check.starts_with("default-"))
         });
         [first, second, third]
     }

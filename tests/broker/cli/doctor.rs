@@ -25,7 +25,10 @@ fn doctor_follows_a_cluster_that_loses_its_nodes() {
     let [mut first, mut second, mut third] = CliBroker::cluster(&[]);
     first.query("topic create t -p 3 --replication-factor 3");
     first.query("doctor --wait 60");
-    assert_eq!(first.findings(""), [""; 0]);
+    assert_eq!(first.findings(""), ["default-single-replica", "default-min-isr"]);
+    first.query("config set --broker all min.insync.replicas=2");
+    wait_until("the advice has helped", || first.findings("") == ["default-single-replica"]);
+    assert_eq!(first.query("doctor --wait 60")["survives_node_loss"], true);
 
     third.end("KILL");
     await_findings(&first, &["broker-down", "under-replicated"]);

@@ -1,6 +1,7 @@
 //! Requests whose result depends on the role of the node: two brokers and a separate controller.
 
 use millrace_net::ErrorCode;
+use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::metadata::{
@@ -19,6 +20,17 @@ fn partitions(connection: &mut Connection, version: i16) -> Vec<MetadataResponse
 
 fn max_connections(connection: &mut Connection, node: &str) -> Option<String> {
     connection.config_value(Resource::Broker(node), "max.connections")
+}
+
+/// Returns the findings of the node's failover checks, one per line.
+fn failover_findings(connection: &mut Connection) -> String {
+    let request = ApiVersionsRequest {
+        client_software_name: "millrace-failover-check".to_owned(),
+        client_software_version: "1".to_owned(),
+        ..Default::default()
+    };
+    let findings = connection.request(&request, 3).unwrap().report.findings;
+    findings.into_iter().map(|finding| finding.summary + "\n").collect()
 }
 
 #[test]
@@ -103,10 +115,13 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
             .all(|partition| partition.error_code == 0 && partition.replica_nodes.len() == 2)
     );
 
+    wait_until("new connections work", || failover_findings(&mut client).is_empty());
+
     // Without a controller the offsets topic cannot be created, and the connection stays usable.
     controller.kill();
     let request = FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() };
     let response = client.request(&request, 3).unwrap();
     assert_eq!(response.error_code, ErrorCode::CoordinatorNotAvailable.code());
     assert_eq!(partitions(&mut client, 1).len(), 3);
+    assert!(failover_findings(&mut client).contains(&format!("CONTROLLER://{quorum}")));
 }

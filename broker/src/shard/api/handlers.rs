@@ -27,6 +27,7 @@ pub(crate) mod describe_topic_partitions;
 pub(crate) mod describe_transactions;
 pub(crate) mod elect_leaders;
 pub(crate) mod envelope;
+mod failover_report;
 pub(crate) mod fetch;
 pub(crate) mod fetch_metadata;
 pub(crate) mod fetch_snapshot;

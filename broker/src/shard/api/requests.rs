@@ -3,6 +3,8 @@
 //! All parked requests live in one slab, and results find them by ticket. The ticket of a completed
 //! request matches nothing, so late results are harmless.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -18,6 +20,7 @@ use crate::shard::context::{
 use crate::shard::coordinators::CoordinatorsMut;
 use crate::shard::metadata::{MetadataMessage, MetadataReply};
 use crate::shard::network::{ReplyTo, Request};
+use crate::shared::failover::FailoverJob;
 
 /// The rest of a handler, which runs when the result that the request waits for has arrived.
 pub(crate) trait Then<T>: FnOnce(&mut Handler<'_>, &ReplyTo, T) + Send + 'static {}
@@ -48,6 +51,8 @@ pub(crate) enum Pending {
     TxnCommit(Box<handlers::txn_offset_commit::Waiting>),
     /// The request waits for the metadata log on shard 0.
     Metadata(Box<ReplyTo>, Box<dyn Then<MetadataLogResponse>>),
+    /// The request waits for this node's failover checks.
+    Failover(Box<ReplyTo>, Arc<FailoverJob>),
 }
 
 impl Handler<'_> {
@@ -120,6 +125,7 @@ impl Handler<'_> {
             Some(Pending::Fetch(_)) => self.on_fetch_due(key),
             Some(Pending::ShareFetch(_) | Pending::ShareLimit(_)) => self.expire_share_fetch(key),
             Some(Pending::Produce(_)) => self.on_produce_due(key),
+            Some(Pending::Failover(..)) => self.on_failover_due(key),
             // The request continues without a result. The controller may still make the change.
             Some(Pending::Admin(_)) => {
                 let throttle_ms = 0;

@@ -6,6 +6,8 @@
 //! every 10 s on shard 0 ─▶ read files ─▶ build off-thread ─▶ valid: install; invalid: log
 //! ```
 //!
+//! New stores are valid only if the other nodes would accept them (`listener_tls/replacement.rs`).
+//!
 //! Operators' scripts call `kafka-configs.sh` even when only the file's contents have changed and
 //! its path has not. Source: KIP-226.
 
@@ -18,12 +20,13 @@ use millrace_io::{Completion, Computed, IoError, Op, Token, Work};
 use millrace_text::format_timestamp;
 use tracing::{info, warn};
 
-use crate::config::tls::{StoreFileError, TlsConfig, TlsError};
+use crate::config::tls::{StoreFileError, TlsConfig};
 use crate::config::{ConfigError, ListenerSecurity, PeerConfig, View, setting, topic_config};
+use crate::listener_tls::replacement::{NodeUse, ReplacementError, ReplacementRules};
 use crate::listener_tls::{AllowedChanges, ListenerTls, StoreFiles, TlsState};
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::{Context, MessageBatch, TokenOwner};
+use crate::shard::context::{Context, MessageBatch, Phase, TokenOwner};
 use crate::shard::network::{Network, NetworkEvent, Timer};
 
 /// The interval between checks of the certificate files, in ms.
@@ -37,6 +40,8 @@ pub(crate) struct DesiredTls {
     tls: Arc<ListenerTls>,
     config: TlsConfig,
     allowed_changes: AllowedChanges,
+    /// See [`ReplacementRules::is_established`].
+    is_established: bool,
 }
 
 /// The AlterConfigs request that waits for a reload.
@@ -55,12 +60,14 @@ struct Reloaded {
     listener: String,
     tls: Arc<ListenerTls>,
     /// The new TLS configuration, or `None` if it is unchanged.
-    result: Result<Option<TlsState>, TlsError>,
+    result: Result<Option<TlsState>, ReplacementError>,
 }
 
 /// The listeners of a reload, and their files.
 pub(super) struct ReloadInput {
-    desired: Vec<DesiredTls>,
+    desired: Vec<(DesiredTls, ReplacementRules)>,
+    /// Whether another reload follows, so that this one may apply only a part of a change.
+    is_periodic: bool,
     unread: Vec<PathBuf>,
     contents: FileContents,
 }
@@ -111,6 +118,7 @@ pub(crate) fn desired_tls(
             tls: Arc::clone(tls),
             config,
             allowed_changes,
+            is_established: true,
         });
     }
 
@@ -124,6 +132,7 @@ pub(crate) fn desired_tls(
             tls: Arc::clone(tls),
             config,
             allowed_changes,
+            is_established: true,
         });
     }
 
@@ -132,17 +141,41 @@ pub(crate) fn desired_tls(
 
 impl Network {
     /// Starts the periodic check of the certificate files (shard 0 only).
-    pub(crate) fn watch_certificates(&mut self, cx: &mut Context) {
-        let has_controller_tls = cx.setup.shared.controller_tls.is_some();
-        if has_controller_tls || cx.setup.shared.tls.iter().any(Option::is_some) {
-            self.on_certificates_due(cx);
+    pub(crate) fn watch_certificates(&mut self, cx: &Context) {
+        if cx.setup.tls_listeners().next().is_some() {
+            self.deadlines.add(cx.now.mono.plus_ms(CHECK_INTERVAL_MS), Timer::Certificates);
         }
     }
 
+    /// Loads the stores that the dynamic settings name, once startup has found those settings. They
+    /// may have moved to another CA since the static settings were written.
+    pub(crate) fn apply_dynamic_certificates(&mut self, cx: &mut Context) {
+        self.check_certificates(cx, |desired| {
+            desired.is_established = desired.config == desired.tls.config();
+        });
+    }
+
     pub(super) fn on_certificates_due(&mut self, cx: &mut Context) {
-        self.deadlines.add(cx.now.mono.plus_ms(CHECK_INTERVAL_MS), Timer::Certificates);
+        self.watch_certificates(cx);
+
+        // Wrong stores may be the reason why a node is still starting, and no client has seen them.
+        let is_starting = cx.phase < Phase::Serving;
+        self.check_certificates(cx, |desired| {
+            if is_starting {
+                desired.is_established = false;
+                desired.allowed_changes = AllowedChanges { subject: true, names: true };
+            }
+        });
+    }
+
+    /// Starts a reload that no request waits for.
+    fn check_certificates(&mut self, cx: &mut Context, adjust: impl Fn(&mut DesiredTls)) {
         match desired_tls(&cx.setup, &topic_config::view(&cx.setup, &cx.image)) {
-            Ok(desired) => self.reload_certificates(cx, None, desired),
+            Ok(desired) if desired.is_empty() => {}
+            Ok(mut desired) => {
+                desired.iter_mut().for_each(adjust);
+                self.reload_certificates(cx, None, desired);
+            }
             Err(error) => self.report_reload_failure(error.to_string()),
         }
     }
@@ -162,11 +195,21 @@ impl Network {
         unread.sort();
         unread.dedup();
 
-        self.continue_reload(
-            cx,
-            requested,
-            ReloadInput { desired, unread, contents: FileContents::new() },
-        );
+        let is_alone = !cx.is_member() && cx.image.brokers().nth(1).is_none();
+        let desired = desired.into_iter().map(|desired| {
+            let node_use =
+                if is_alone { NodeUse::None } else { NodeUse::of(&cx.setup, &desired.listener) };
+            let is_established = desired.is_established;
+            (desired, ReplacementRules { node_use, is_established, now: cx.now.wall })
+        });
+
+        let input = ReloadInput {
+            desired: desired.collect(),
+            is_periodic: requested.is_none(),
+            unread,
+            contents: FileContents::new(),
+        };
+        self.continue_reload(cx, requested, input);
     }
 
     /// Issues the reload's next operation: reading one file or, after the last, building the
@@ -273,18 +316,30 @@ impl Network {
 
 /// Builds the TLS configurations from the file contents.
 fn build_configs(input: ReloadInput) -> Vec<Reloaded> {
-    input
-        .desired
-        .into_iter()
-        .map(|DesiredTls { listener, tls, config, allowed_changes }| {
-            let files = StoreFiles::read(&config, |path| {
-                input.contents[path]
-                    .clone()
-                    .map_err(|error| StoreFileError::Reload(path.to_owned(), error))
-            });
-            let result =
-                files.and_then(|files| tls.prepare_reload(&config, files, allowed_changes));
-            Reloaded { listener, tls, result }
-        })
-        .collect()
+    let results = input.desired.iter().map(|(desired, rules)| Reloaded {
+        listener: desired.listener.clone(),
+        tls: Arc::clone(&desired.tls),
+        result: build_config(&input, desired, rules),
+    });
+    results.collect()
+}
+
+/// Returns the next state of a listener, or `None` if nothing has changed.
+fn build_config(
+    input: &ReloadInput,
+    desired: &DesiredTls,
+    rules: &ReplacementRules,
+) -> Result<Option<TlsState>, ReplacementError> {
+    let DesiredTls { tls, config, allowed_changes, .. } = desired;
+    let files = StoreFiles::read(config, |path| {
+        input.contents[path].clone().map_err(|error| StoreFileError::Reload(path.to_owned(), error))
+    })?;
+    let Some(new) = tls.prepare_reload(config, files, *allowed_changes)? else { return Ok(None) };
+
+    match rules.check(tls, &new) {
+        Ok(()) => Ok(Some(new)),
+        // The other nodes get one interval to load the same trust store.
+        Err(error) if input.is_periodic => rules.first_step(tls, &new).map(Some).ok_or(error),
+        Err(error) => Err(error),
+    }
 }

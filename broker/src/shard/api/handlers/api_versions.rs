@@ -4,6 +4,7 @@
 //! a misrouted client would read or write the wrong data, so a mismatch returns
 //! REBOOTSTRAP_REQUIRED. Source: KIP-1242.
 
+use millrace_checks::failover;
 use millrace_io::ShardId;
 use millrace_net::api_versions::{advertised, list};
 use millrace_net::messages::api_versions::{
@@ -76,6 +77,10 @@ impl Handler<'_> {
         // `doctor` and the admin ports of other nodes request reports in private tagged fields.
         if let Some(kind) = report_kind {
             self.report_node(&request.to, kind);
+            return Ok(());
+        }
+        if name == failover::REQUEST_NAME {
+            self.report_failover(&request.to);
             return Ok(());
         }
 

@@ -86,7 +86,7 @@ impl Handler<'_> {
         }
     }
 
-    fn refuse_report(&mut self, to: &ReplyTo, error: ErrorCode) {
+    pub(super) fn refuse_report(&mut self, to: &ReplyTo, error: ErrorCode) {
         self.reply(to, &ApiVersionsResponse { error_code: error.code(), ..Default::default() });
     }
 }

@@ -1,0 +1,187 @@
+//! Checks for `doctor` what this node would need after a failure: new connections to the other
+//! nodes, and files with which it can restart.
+//!
+//! The checks block, so they have a thread of their own. Requests that arrive during one round
+//! share the next, so no result is older than its request.
+
+mod connections;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+use std::{io, thread};
+
+use millrace_checks::failover::FailoverCheck;
+use millrace_client::Security;
+use millrace_net::messages::api_versions::FindingReport;
+use millrace_replication::Image;
+use millrace_uring::sys;
+
+use self::connections::{Dialer, Target};
+use super::keystores::{self, ListenerTlsError};
+use super::token_keys::{self, JwksError};
+use crate::config::{BrokerConfig, PeerConfig};
+use crate::listener_tls::replacement::{NodeUse, ReplacementError, ReplacementRules};
+use crate::listener_tls::{ListenerTls, StoreFiles};
+use crate::setup::Setup;
+use crate::shared::failover::{self, FailoverJob, QUEUED_MAX};
+use crate::startup::security_with;
+
+/// The pause after a round, which limits the connections that requests can cause.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Reads the configuration as a restart would. It returns `None` if that is invalid.
+pub(super) type ReadConfig = Box<dyn Fn() -> Option<BrokerConfig> + Send>;
+
+/// Why a restart would fail.
+#[derive(Debug, thiserror::Error)]
+enum RestartError {
+    /// The reason is not reported, because it may quote a line with a secret.
+    #[error("its configuration is missing or invalid; `millrace --check-config` there says why")]
+    Config,
+    #[error(transparent)]
+    Tls(#[from] ListenerTlsError),
+    #[error(transparent)]
+    Jwks(#[from] JwksError),
+    #[error("listener {0}: {1}")]
+    Rejected(String, Box<ReplacementError>),
+}
+
+struct Checker {
+    setup: Arc<Setup>,
+    read_config: ReadConfig,
+    dialer: Dialer,
+}
+
+/// Starts the thread of the checks.
+pub(super) fn start(setup: Arc<Setup>, read_config: ReadConfig) -> io::Result<()> {
+    let queue = failover::open().ok_or(io::ErrorKind::AlreadyExists)?;
+    let checker = Checker { dialer: Dialer::new(setup.node_id), setup, read_config };
+
+    let thread = thread::Builder::new().name("failover-checks".to_owned());
+    thread.spawn(move || checker.serve(&queue)).map(drop)
+}
+
+impl Checker {
+    #[expect(clippy::disallowed_methods, reason = "this thread runs no shard")]
+    fn serve(&self, queue: &Receiver<Arc<FailoverJob>>) {
+        for first in queue {
+            let others: Vec<_> = queue.try_iter().take(QUEUED_MAX).collect();
+            let findings = self.check(&others.last().unwrap_or(&first).image);
+            for job in others.iter().chain([&first]) {
+                job.findings.get_or_init(|| findings.clone());
+            }
+
+            thread::sleep(PAUSE);
+        }
+    }
+
+    fn check(&self, image: &Image) -> Vec<FindingReport> {
+        let targets = connections::targets(&self.setup, image);
+        let listeners: BTreeSet<_> = targets.iter().map(|target| &*target.listener).collect();
+        let mut findings = self.unloaded_stores();
+
+        let stored = self.stored_config(&listeners);
+        if let Err(error) = &stored {
+            findings.push(finding(FailoverCheck::RestartWouldFail, error));
+        }
+
+        let mut attempts = Vec::new();
+        for listener in listeners {
+            // A node without these settings lets no other node join.
+            let Some(running) = self.setup.peer_config(listener) else { continue };
+            let current = self.current_security(running);
+            let next = stored.as_ref().ok().and_then(|stored| self.next_security(running, stored));
+
+            for target in targets.iter().filter(|target| target.listener == listener) {
+                let start = |security| self.dialer.start(target, security);
+                attempts.push((target, current.clone().map(start), next.clone().map(start)));
+            }
+        }
+
+        for (target, current, next) in attempts {
+            let failed = |check, error| connection_finding(check, target, &error);
+            if let Some(Err(error)) = current.map(connections::Attempt::wait) {
+                findings.push(failed(FailoverCheck::NewConnectionFails, error));
+            } else if let Some(Err(error)) = next.map(connections::Attempt::wait) {
+                findings.push(failed(FailoverCheck::RestartWouldFail, error));
+            }
+        }
+        findings
+    }
+
+    /// Reports the listeners whose files differ from what they have loaded.
+    fn unloaded_stores(&self) -> Vec<FindingReport> {
+        let changed = self.setup.tls_listeners().filter(|(_, tls)| !has_loaded_files(tls));
+        let names: BTreeSet<_> = changed.map(|(name, _)| name).collect();
+
+        let report =
+            |name| finding(FailoverCheck::CertificateNotLoaded, format!("listener {name}"));
+        names.into_iter().map(report).collect()
+    }
+
+    /// Returns the configuration on disk, if the node could start with it and the other nodes would
+    /// accept its certificates at `node_listeners`.
+    fn stored_config(&self, node_listeners: &BTreeSet<&str>) -> Result<BrokerConfig, RestartError> {
+        let config = (self.read_config)().ok_or(RestartError::Config)?;
+        token_keys::check_files(&config)?;
+
+        for (name, tls) in keystores::configured(&config) {
+            let stored = keystores::open(name, tls)?.into_state();
+            if node_listeners.contains(name.as_str())
+                && let Some(running) = self.setup.listener_tls(name)
+            {
+                let node_use = NodeUse::of(&self.setup, name);
+                ReplacementRules { node_use, is_established: true, now: sys::now().wall }
+                    .check(running, &stored)
+                    .map_err(|error| RestartError::Rejected(name.clone(), Box::new(error)))?;
+            }
+        }
+        Ok(config)
+    }
+
+    /// Returns the settings in use, without the TLS sessions that could be resumed.
+    fn current_security(&self, running: &PeerConfig) -> Option<Security> {
+        let tls = self.setup.listener_tls(&running.listener);
+        let mut security = security_with(running, tls).ok()?;
+        if let Some(tls) = tls {
+            security.tls = Some(tls.isolated_connector(sys::now().wall).ok()?);
+        }
+        Some(security)
+    }
+
+    /// Returns the settings that a restart would use at the same listener, if they differ.
+    fn next_security(&self, running: &PeerConfig, stored: &BrokerConfig) -> Option<Security> {
+        let to_controllers = stored.membership.iter().map(|member| &member.to_controllers);
+        let next = to_controllers
+            .chain(&stored.to_brokers)
+            .find(|config| config.listener == running.listener)?;
+
+        let has_same_stores = self
+            .setup
+            .listener_tls(&running.listener)
+            .is_none_or(|tls| next.tls == Some(tls.config()) && has_loaded_files(tls));
+        if next == running && has_same_stores { None } else { security_with(next, None).ok() }
+    }
+}
+
+fn has_loaded_files(tls: &ListenerTls) -> bool {
+    StoreFiles::read(&tls.config(), keystores::read).is_ok_and(|files| tls.has_files(&files))
+}
+
+fn connection_finding(
+    check: FailoverCheck,
+    target: &Target,
+    error: &connections::DialError,
+) -> FindingReport {
+    finding(check, format_args!("no connection to {target}: {error}"))
+}
+
+fn finding(check: FailoverCheck, summary: impl ToString) -> FindingReport {
+    FindingReport {
+        check: check.name().to_owned(),
+        summary: summary.to_string(),
+        partitions: Vec::new(),
+    }
+}

@@ -1,0 +1,163 @@
+//! Opens a new connection to each other node, logs in, and confirms which node has responded.
+
+#![expect(clippy::disallowed_methods, reason = "these threads run no shard")]
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::time::{Duration, Instant};
+use std::{fmt, io, thread};
+
+use millrace_client::{Client, Connection, Security};
+use millrace_net::ErrorCode;
+use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller};
+use millrace_replication::Image;
+use millrace_text::host_and_port;
+
+use crate::config::{View, drill};
+use crate::setup::Setup;
+use crate::shard::network::greeting;
+
+/// The time for one connection. It is below the default `--timeout` of `doctor`.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The most threads at a time. A name lookup can keep one running after its timeout.
+const THREADS_MAX: usize = 1_024;
+
+/// A listener of another node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Target {
+    pub listener: String,
+    /// The node's id, which is unknown for an address from the settings.
+    node: Option<i32>,
+    address: String,
+    cluster_id: Arc<str>,
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { listener, address, .. } = self;
+        match self.node {
+            Some(id) => write!(f, "node {id} at {listener}://{address}"),
+            None => write!(f, "the controller at {listener}://{address}"),
+        }
+    }
+}
+
+/// Returns the inter-broker listeners of the running brokers, and the voters' controller listeners.
+pub(super) fn targets(setup: &Setup, image: &Image) -> BTreeSet<Target> {
+    let counters = setup.shared.shard_counters.first().and_then(|counters| counters.get());
+    let view = counters.map(|counters| counters.cluster.read()).unwrap_or_default();
+
+    let mut targets = BTreeSet::new();
+    let mut add = |listener: &str, node, host: &str, port: u16| {
+        let address = host_and_port(host, port);
+        if node != Some(setup.node_id) && drill::permits(&View::of(&setup.statics), &address) {
+            let cluster_id = Arc::clone(&view.id);
+            targets.insert(Target { listener: listener.to_owned(), node, address, cluster_id });
+        }
+    };
+
+    for broker in image.brokers().filter(|broker| setup.has_broker() && !broker.fenced) {
+        // A broker lacks the listener while a rolling restart changes it.
+        if let Some(endpoint) = broker.endpoint(&setup.inter_broker) {
+            add(&endpoint.name, Some(broker.id.0), &endpoint.host, endpoint.port);
+        }
+    }
+
+    // With `--join`, the voters are among those brokers and have no other listener.
+    if let Some(membership) = setup.membership().filter(|membership| !membership.is_joining) {
+        let listener = setup.quorum_listener();
+        for voter in &view.voters {
+            for (_, host, port) in voter.endpoints.iter().filter(|(name, ..)| name == listener) {
+                add(listener, Some(voter.id.0), host, *port);
+            }
+        }
+
+        if view.voters.is_empty() {
+            for (host, port) in &membership.controllers {
+                add(listener, None, host, *port);
+            }
+        }
+    }
+    targets
+}
+
+/// Why a new connection has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DialError {
+    #[error(transparent)]
+    Client(#[from] millrace_client::Error),
+    #[error(transparent)]
+    Socket(#[from] io::Error),
+    #[error("another node responds there")]
+    OtherNode,
+    #[error("it did not respond within {} s", TIMEOUT.as_secs())]
+    Timeout,
+    #[error("this node cannot start a thread for it")]
+    NoThread,
+}
+
+/// Runs each connection on a thread of its own.
+pub(super) struct Dialer {
+    client_id: &'static str,
+    /// Each running thread holds a clone.
+    threads: Arc<()>,
+}
+
+/// A connection in progress.
+pub(super) struct Attempt {
+    result: Receiver<Result<(), DialError>>,
+    deadline: Instant,
+}
+
+impl Dialer {
+    pub(super) fn new(node_id: i32) -> Self {
+        // A client id of this form passes the connection limits, as the node's other connections do.
+        Self { client_id: format!("broker-{node_id}-check").leak(), threads: Arc::default() }
+    }
+
+    pub(super) fn start(&self, target: &Target, security: Security) -> Attempt {
+        let (sender, result) = sync_channel(1);
+        let target = target.clone();
+        let client_id = self.client_id;
+        let running = Arc::clone(&self.threads);
+        let run = move || {
+            // The receiver is gone after the timeout.
+            let _ = sender.send(dial(&target, &security, client_id));
+            drop(running);
+        };
+
+        // If the thread does not start, the sender is dropped, and `Attempt::wait` reports that.
+        if Arc::strong_count(&self.threads) <= THREADS_MAX {
+            let _ = thread::Builder::new().name("failover-dial".to_owned()).spawn(run);
+        }
+        Attempt { result, deadline: Instant::now() + TIMEOUT }
+    }
+}
+
+impl Attempt {
+    pub(super) fn wait(self) -> Result<(), DialError> {
+        match self.result.recv_timeout(self.deadline.saturating_duration_since(Instant::now())) {
+            Ok(result) => result,
+            Err(RecvTimeoutError::Timeout) => Err(DialError::Timeout),
+            Err(RecvTimeoutError::Disconnected) => Err(DialError::NoThread),
+        }
+    }
+}
+
+fn dial(target: &Target, security: &Security, client_id: &'static str) -> Result<(), DialError> {
+    let connection = Connection::open(&target.address, security, client_id)?;
+    connection.socket().set_read_timeout(Some(TIMEOUT))?;
+    let mut client = Client::new(connection, security)?;
+
+    let caller = Caller {
+        cluster_id: target.cluster_id.to_string(),
+        expected_id: target.node.unwrap_or(-1),
+        ..Caller::default()
+    };
+    let response = client.call(&ApiVersionsRequest { caller, ..greeting() })?;
+    if response.error_code == ErrorCode::RebootstrapRequired.code() {
+        return Err(DialError::OtherNode);
+    }
+    Ok(millrace_client::Error::check(&target.address, response.error_code, None)?)
+}

@@ -1,0 +1,32 @@
+//! The checks for problems that stay hidden until a node fails or restarts. Only `doctor` runs them.
+
+use crate::catalog::{Scope, Severity, checks};
+
+/// An ApiVersions request with this `client_software_name` makes a node try new connections and
+/// read its files. The response has a report with the findings. Other brokers send no report.
+pub const REQUEST_NAME: &str = "millrace-failover-check";
+
+checks! {
+    /// A problem that has no effect until a node fails or restarts.
+    #[non_exhaustive]
+    enum FailoverCheck;
+
+    NewConnectionFails "new-connection-fails" Error Node,
+        "A node cannot open a new connection to another, which it needs when a leader or the \
+         controller changes.",
+        "Correct the certificate, trust store, password, address or firewall before you stop any \
+         node.";
+    RestartWouldFail "restart-would-fail" Warning Node,
+        "With the files now on its disk, a node could not start or could not rejoin the cluster.",
+        "Correct its configuration, key store or trust store before it restarts.";
+    CertificateNotLoaded "certificate-not-loaded" Warning Node,
+        "A key store or trust store on disk differs from the one in use.",
+        "Wait 20 seconds. If the node has refused the file, its log says why.";
+    DefaultSingleReplica "default-single-replica" Warning Client,
+        "New topics get one replica by default, although the cluster has three or more nodes.",
+        "Set default.replication.factor=3 on every node, and restart them one at a time.";
+    DefaultMinIsr "default-min-isr" Warning Client,
+        "min.insync.replicas is 1 by default, so acks=all may be acknowledged with a single copy.",
+        "Give the topics three replicas, and run `millrace config set --broker all \
+         min.insync.replicas=2`.";
+}

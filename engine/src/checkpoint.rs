@@ -149,11 +149,13 @@ pub enum CheckpointError {
     Archive,
 }
 
-impl PartitionCheckpoint {
-    pub(crate) fn segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
-        let index = self.segments.binary_search_by_key(&base.0, |segment| segment.base_offset);
-        self.segments.get(index.ok()?)
-    }
+/// Returns the segment with this base offset from an ascending list.
+pub(crate) fn find_segment(
+    segments: &[SegmentCheckpoint],
+    base: Offset,
+) -> Option<&SegmentCheckpoint> {
+    let index = segments.binary_search_by_key(&base.0, |segment| segment.base_offset);
+    segments.get(index.ok()?)
 }
 
 impl ShardCheckpoint {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Offset;
 use crate::batch::HEADER_BYTES;
-use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
+use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint, find_segment};
 use crate::segment::{
     LOG_SUFFIX, LOST_SUFFIX, OFFSET_INDEX_SUFFIX, SKIP_SUFFIX, TIME_INDEX_SUFFIX, parse_file_name,
 };
@@ -114,8 +114,7 @@ impl Inventory {
     }
 
     pub(crate) fn segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
-        let index = self.segments.binary_search_by_key(&base.0, |segment| segment.base_offset);
-        self.segments.get(index.ok()?)
+        find_segment(&self.segments, base)
     }
 
     fn next_base(&self, base: Offset) -> Option<Offset> {

@@ -565,6 +565,17 @@ impl ProducerState {
         self.changes.take(written, unwritten)
     }
 
+    /// Takes over the changes of the state that this one replaces in a log that ends at `end`.
+    pub(crate) fn continue_tracking(&mut self, earlier: &mut Self, end: Offset) {
+        let Some(mut changed) = std::mem::take(&mut earlier.changes).take(end, Vec::new()) else {
+            return;
+        };
+
+        let ids = earlier.producers.keys().chain(self.producers.keys());
+        changed.extend(ids.filter(|id| earlier.entry(**id) != self.entry(**id)));
+        self.changes.take(end, changed);
+    }
+
     /// The producers in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = (ProducerId, &ProducerEntry)> {
         self.producers.iter().map(|(producer_id, entry)| (*producer_id, entry))

@@ -326,7 +326,11 @@ impl Segment {
             || self.is_unsynced()
             || self.is_index_unsynced
             || self.is_pinned
-            || self.quarantined_from.is_some())
+            || self.is_quarantined())
+    }
+
+    pub(crate) const fn is_quarantined(&self) -> bool {
+        self.quarantined_from.is_some()
     }
 
     /// Frees the indexes and closes the files of a sealed segment, as far as no work needs them.

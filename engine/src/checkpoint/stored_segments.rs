@@ -1,6 +1,6 @@
 //! Finds the segments of a log that differ from those in its checkpoint, without visiting all.
 //!
-//! Appends and retention change only the ends of the list and the log's working set. Any other
+//! Appends, truncations and retention change only the list's ends and the working set. Any other
 //! change of the segments' number or total length causes a full comparison. What remains, such as
 //! the length of a rebuilt index, is found by comparing a few further segments each time. Recovery
 //! allows for that, because any checkpoint is outdated after a crash.
@@ -82,6 +82,10 @@ impl StoredSegments {
         let first_base = list.base_at(0)?.0;
         let deleted_count = self.segments.partition_point(|old| old.base_offset < first_base);
         let (deleted, kept) = self.segments.split_at(deleted_count);
+        let active_base = list.active().base_offset.0;
+        let kept_count = kept.partition_point(|old| old.base_offset <= active_base);
+        let (kept, truncated) = kept.split_at(kept_count);
+        let gone = || deleted.iter().chain(truncated);
         let former_active = kept.len().checked_sub(1).filter(|index| *index < list.len())?;
 
         let mut indexes: Vec<_> = list.working_indexes().chain(former_active..list.len()).collect();
@@ -90,7 +94,7 @@ impl StoredSegments {
         indexes.sort_unstable();
         indexes.dedup();
 
-        let mut total_bytes = self.total_bytes - deleted.iter().map(|old| old.bytes).sum::<u64>();
+        let mut total_bytes = self.total_bytes - gone().map(|old| old.bytes).sum::<u64>();
         let mut changed = Vec::new();
         for index in indexes {
             let segment = log.segment_checkpoint(index);
@@ -107,7 +111,9 @@ impl StoredSegments {
             return None;
         }
 
-        let removed = self.segments.drain(..deleted_count).map(|old| old.base_offset).collect();
+        let removed = gone().map(|old| old.base_offset).collect();
+        self.segments.drain(..deleted_count);
+        self.segments.truncate(kept_count);
         self.segments.reserve_exact(list.len() - self.segments.len());
         for (index, segment) in &changed {
             match self.segments.get_mut(*index) {

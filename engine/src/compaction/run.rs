@@ -211,7 +211,7 @@ impl Compaction {
     /// Continues pass 1 with the next chunk of the dirty part, or finishes the pass.
     fn continue_mapping<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
         if self.waits_for_aborted() {
-            if !log.load_aborted(ops) {
+            if !log.load_aborted(Offset(0), ops) {
                 return Ok(Next::Wait);
             }
             // With entries missing from the index, aborted records would be taken for committed.

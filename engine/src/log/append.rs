@@ -223,8 +223,7 @@ impl Log {
     fn store_next_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         let range = self.appender.next_segment_range(self.segments.active().base_offset);
         // Without a directory nothing can be stored, so the caller may continue and create it.
-        self.directory.is_missing()
-            || self.aborted.store(range, &self.spec.dir, &mut self.in_flight_ops, ops)
+        self.directory.is_missing() || self.store_aborted(range, ops)
     }
 
     /// Returns the file and the position of an operation in flight, if it appends queued batches.

@@ -1,5 +1,7 @@
 //! Captures a log's state for the shard checkpoint.
 
+use std::ops::Range;
+
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
 use crate::log::recovery::state::PendingTruncation;
 use crate::log::{Log, Phase};
@@ -18,15 +20,18 @@ impl Log {
     /// Returns the state of the synced segments that a pending or running truncation leaves alone.
     /// Without it, a crash would make the next startup verify the whole log.
     pub fn checkpoint_during_truncation(&self) -> Option<PartitionCheckpoint> {
-        match (&self.phase, &self.pending_truncation) {
-            (Phase::Opening(recovery), _) => recovery.untouched().cloned(),
-            (Phase::Running, Some(PendingTruncation::To(end))) => self.checkpoint_below(*end),
-            _ => None,
-        }
+        let (mut state, count) = match (&self.phase, &self.pending_truncation) {
+            (Phase::Opening(recovery), _) => (recovery.untouched()?.clone(), recovery.kept_count()),
+            (Phase::Running, Some(PendingTruncation::To(end))) => self.summary_below(*end)?,
+            _ => return None,
+        };
+        state.segments.extend(self.segment_checkpoints_of(0..count));
+        Some(state)
     }
 
-    /// Returns the state of the synced segments before the one with `offset`, if they have records.
-    pub(super) fn checkpoint_below(&self, offset: Offset) -> Option<PartitionCheckpoint> {
+    /// Returns the summary and the number of the synced segments before the one with `offset`, if
+    /// they have records.
+    pub(super) fn summary_below(&self, offset: Offset) -> Option<(PartitionCheckpoint, usize)> {
         let count = self.segments.index_of(offset.min(self.recovery_point()));
         let end = self.segments.base_at(count)?.0;
         let mut state = PartitionCheckpoint::summary_of(self);
@@ -36,14 +41,14 @@ impl Log {
         }
 
         state.epochs.retain(|(_, start)| *start < end);
-        Some(PartitionCheckpoint {
-            segments: (0..count).map(|index| self.segment_checkpoint(index)).collect(),
+        let summary = PartitionCheckpoint {
             high_watermark: state.high_watermark.min(end),
             written: end,
             recovery_point: end,
             producers_offset: -1,
             ..state
-        })
+        };
+        Some((summary, count))
     }
 
     /// Returns a snapshot of the producers that have changed since the previous call, and the ids of
@@ -67,7 +72,11 @@ impl Log {
 
     pub(crate) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
         let count = if self.directory.is_missing() { 0 } else { self.segments.len() };
-        (0..count).map(|index| self.segment_checkpoint(index)).collect()
+        self.segment_checkpoints_of(0..count)
+    }
+
+    pub(super) fn segment_checkpoints_of(&self, indexes: Range<usize>) -> Vec<SegmentCheckpoint> {
+        indexes.map(|index| self.segment_checkpoint(index)).collect()
     }
 
     pub(crate) fn segment_checkpoint(&self, index: usize) -> SegmentCheckpoint {

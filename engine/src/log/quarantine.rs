@@ -32,8 +32,7 @@ impl Log {
 
     /// Returns the base offsets of the segments that have corrupt or missing data.
     pub fn quarantined_segments(&self) -> impl Iterator<Item = Offset> {
-        let quarantined =
-            self.segments.working_set().filter(|segment| segment.quarantined_from.is_some());
+        let quarantined = self.segments.working_set().filter(|segment| segment.is_quarantined());
         quarantined.map(|segment| segment.base_offset)
     }
 

@@ -69,11 +69,12 @@ impl Log {
         let file = segment.file.get()?;
 
         let first_batch = self.reader.recent_batch(segment, request.offset)?;
-        if segment.quarantined_from.is_some() {
+        if segment.is_quarantined() {
             return None;
         }
         if request.skips_aborted
-            && !(self.aborted.is_loaded() && self.aborted.is_known_at(request.offset))
+            && !(self.aborted.is_loaded_from(request.offset)
+                && self.aborted.is_known_at(request.offset))
         {
             return None;
         }

@@ -36,6 +36,7 @@ pub(crate) mod listing;
 mod lost;
 mod rebase;
 pub(crate) mod removed;
+mod reopening;
 mod replaying;
 pub(crate) mod report;
 pub(crate) mod scan;
@@ -50,17 +51,16 @@ use bytes::Bytes;
 use millrace_io::{Details, DirEntry, IoError, IoErrorKind, Now, Op};
 
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
-use crate::checkpoint_file::read_epochs;
+use crate::checkpoint_file::{LEADER_EPOCH_FILE, read_epochs};
 use crate::event::{AppendError, LogEvent};
 use crate::in_flight::{Outcome, Pending};
-use crate::inventory::Inventory;
 use crate::log::append::space::SPACE_RETRY_MS;
 use crate::log::epochs::StoredEpochs;
 use crate::log::offsets::Offsets;
 use crate::log::recovery::changes::{change_since, has_swap};
 use crate::log::recovery::leftovers::remove_leftovers;
 use crate::log::recovery::state::{
-    Contents, Failure, Opening, Previous, Progress, Recovery, Stage, Step,
+    Contents, Failure, Opening, Prepared, Previous, Progress, Recovery, Stage, Step,
 };
 use crate::log::retention::start_marker::{StartMarker, start_markers};
 use crate::log::roll::tip::Tip;
@@ -70,7 +70,9 @@ use crate::log::{Log, Phase};
 use crate::producer_state::ProducerState;
 use crate::segment::Segment;
 use crate::segment::list::SegmentList;
-use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, file_name, log_name};
+use crate::segment::{
+    LOG_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, file_name, log_name,
+};
 use crate::{LeaderEpoch, Offset, producer_snapshot};
 
 pub use crate::log::recovery::report::DirectoryChange;
@@ -97,17 +99,12 @@ impl Log {
         previous: Previous,
         ops: &mut Vec<Op<M>>,
     ) {
-        self.compacted.restore_cleaned_to(opening.cleaned_to);
-        self.aborted = AbortedTxns::unloaded();
-
         let has_clean_checkpoint = opening.is_clean
             && opening
                 .checkpoint
                 .as_ref()
                 .is_some_and(|checkpoint| !checkpoint.segments.is_empty());
-        let is_tiered = self.spec.config.tier.is_some();
-        let recovery = Recovery::new(opening, previous, self.appender.contract(), is_tiered);
-        self.phase = Phase::Opening(Box::new(recovery));
+        self.phase = Phase::Opening(self.new_recovery(opening, previous));
 
         if has_clean_checkpoint {
             let path = self.spec.dir.clone();
@@ -120,6 +117,14 @@ impl Log {
         } else {
             self.list_directory(ops);
         }
+    }
+
+    fn new_recovery(&mut self, opening: Opening, previous: Previous) -> Box<Recovery> {
+        self.compacted.restore_cleaned_to(opening.cleaned_to);
+        self.aborted = AbortedTxns::unloaded();
+
+        let is_tiered = self.spec.config.tier.is_some();
+        Box::new(Recovery::new(opening, previous, self.appender.contract(), is_tiered))
     }
 
     /// Returns the bytes that a running recovery has verified, and those that it knows to be left.
@@ -137,6 +142,14 @@ impl Log {
         let path = self.spec.dir.clone();
         let details = Details::All;
         self.submit_recovery_op(Step::Listed, ops, |token| Op::List { token, path, details });
+    }
+
+    /// Starts reading the leader epochs, once the segments are known.
+    fn begin_loading<M>(&mut self, contents: Contents, ops: &mut Vec<Op<M>>) -> Stage {
+        let path = self.spec.dir.join(LEADER_EPOCH_FILE);
+        let read = |token| Op::ReadWhole { token, path, length_max: SMALL_FILE_BYTES_MAX };
+        self.submit_recovery_op(Step::Epochs, ops, read);
+        Stage::Loading(Box::new(contents))
     }
 
     /// Recovers the log as after a crash, because the active segment's length changed since the
@@ -169,39 +182,6 @@ impl Log {
             ..Opening::default()
         };
         self.reopen(opening, ops);
-    }
-
-    /// Reopens the log. No operation may be in flight.
-    pub(super) fn reopen<M>(&mut self, opening: Opening, ops: &mut Vec<Op<M>>) {
-        self.reader.forget_recent();
-        self.reader.clear_rebuilds();
-        self.next_segment.forget();
-        self.held.reset();
-        self.cover.forget_offsets();
-        self.generation = self.generation.wrapping_add(1);
-
-        let mut previous = Previous::default();
-        // Recovery compares the files with the current state, unless a rebase replaces them all.
-        if opening.rebase.is_none() {
-            previous.inventory = Inventory {
-                segments: self.segment_checkpoints(),
-                log_start: opening.log_start,
-                end: self.offsets.written(),
-                safe_end: opening.truncated_at.unwrap_or(self.offsets.written()),
-                // A compaction may have been interrupted.
-                is_exact: self.is_uncompacted(),
-                has_all_writes: false,
-            };
-            // An attempt that ran out of descriptors may already have removed later records.
-            let inventory = &mut previous.inventory;
-            let affected = self.segments.index_of(inventory.safe_end);
-            for segment in inventory.segments.iter_mut().skip(affected) {
-                segment.synced_bytes = 0;
-            }
-            previous.producers = Some(self.producers.clone());
-            previous.untouched = opening.truncated_at.and_then(|end| self.checkpoint_below(end));
-        }
-        self.begin_recovery(opening, previous, ops);
     }
 
     /// Adopts the state in a clean checkpoint. Returns false if the checkpoint is inconsistent.
@@ -246,7 +226,6 @@ impl Log {
         report.log_end = self.offsets.log_end();
         self.phase = Phase::Running;
 
-        self.segments.recount();
         self.segments.update_working_set(Segment::unload_large_indexes);
         self.segments.shrink_working_set();
 
@@ -328,12 +307,16 @@ impl Log {
     /// Pauses a recovery that ran out of file descriptors or memory, and releases its resources
     /// once nothing is in flight. Returns whether the recovery is paused.
     fn pause_recovery(&mut self, now: Now) -> bool {
-        let Phase::Opening(recovery) = &mut self.phase else { return false };
+        let Phase::Opening(recovery) = &self.phase else { return false };
+        let is_abandoned = recovery.is_abandoned();
         if matches!(recovery.stage, Stage::Draining) && self.in_flight_ops.is_empty() {
-            recovery.stage = Stage::Paused(now.mono.plus_ms(SPACE_RETRY_MS));
-            self.segments.clear();
+            self.with_recovery(|log, recovery| {
+                recovery.stage = Stage::Paused(now.mono.plus_ms(SPACE_RETRY_MS));
+                recovery.previous.include_kept(log);
+                log.segments.clear();
+            });
         }
-        recovery.is_abandoned()
+        is_abandoned
     }
 
     /// Restarts a paused recovery once its retry time has passed.
@@ -387,6 +370,14 @@ impl Recovery {
         log.deletions.shortening.on_listed(entries);
         log.deletions.start_marker =
             StartMarker::stored_at(start_markers(entries).max().unwrap_or_default());
+
+        for offset in listing::snapshots(entries).filter(|offset| !log.segments.has(*offset)) {
+            log.snapshots.restore_loose(offset);
+        }
+        let has_aborts = entries.iter().any(|entry| entry.name.ends_with(TXN_INDEX_SUFFIX))
+            || log.segments.iter().any(|segment| segment.abort_count > 0);
+        log.aborted.end_recovery(has_aborts, self.opening.is_clean);
+
         log.become_ready(now, RecoveryReport::default());
         true
     }
@@ -530,6 +521,13 @@ impl Recovery {
                 length_max: SMALL_FILE_BYTES_MAX,
             });
             return Ok(Stage::Loading(contents));
+        }
+
+        // Only a listing shows which of the earlier segments has a snapshot.
+        if self.kept_count() > 0 {
+            self.previous.include_kept(log);
+            log.list_directory(ops);
+            return Ok(Stage::Listing(Prepared::default()));
         }
 
         // No stored state exists. After a clean shutdown none is assumed to be needed. Otherwise it

@@ -94,7 +94,7 @@ impl Log {
         rebase(&mut self.spec.dir, &from, to);
 
         // The copy has no preallocated blocks, and may not be in the page cache.
-        for segment in &mut self.segments {
+        for segment in self.segments.iter_mut_from(0) {
             segment.reservation.on_copied();
         }
         self.segments.shrink_working_set();

@@ -2,7 +2,7 @@
 //!
 //! - `append_replica` keeps the leader's offsets, epochs and producer fields. The leader has
 //!   already checked the sequence numbers.
-//! - `truncate_to` removes the records from an offset on, by reopening the log as after a crash.
+//! - `truncate_to` removes the records from an offset on, by recovering the end of the log.
 //! - `restart_at` removes all records and restarts the log empty at an offset.
 //!
 //! If the leader's log start offset lies inside a batch, the leader sends the whole batch. An empty

@@ -100,6 +100,7 @@ impl Log {
         );
 
         self.release_unused_segments(now);
+        self.unload_unused_aborted();
         self.seal_active(ops);
         let mut segment = Segment::empty(base, now.wall.0);
         segment.file = LazyFile::Open(Box::new(file));

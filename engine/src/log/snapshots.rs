@@ -14,6 +14,8 @@ pub(crate) struct Snapshots {
     /// A snapshot that was written in place of a segment's own, which failed. It stays as long as
     /// its segment, because a truncation removes all later snapshots.
     substitute: Option<Offset>,
+    /// No other snapshot that is not at a base offset lies above this offset.
+    untracked_max: Offset,
 }
 
 /// The retry state of a producer snapshot. On a full disk, segments are deleted without the
@@ -84,7 +86,27 @@ impl Snapshots {
 
     /// Records a snapshot that recovery has found between two base offsets.
     pub(crate) fn restore_loose(&mut self, offset: Offset) {
+        if let Some(other) = self.loose.filter(|other| *other != offset) {
+            self.on_untracked(other.min(offset));
+        }
         self.loose = self.loose.max(Some(offset));
+    }
+
+    /// Records a snapshot that may exist, although it has failed or is obsolete.
+    pub(super) fn on_untracked(&mut self, offset: Offset) {
+        self.untracked_max = self.untracked_max.max(offset);
+    }
+
+    /// Returns the snapshots that may not be at a base offset, if they include all above `end`.
+    pub(super) fn tracked(&self, end: Offset) -> Option<impl Iterator<Item = Offset>> {
+        (self.untracked_max <= end).then(|| self.loose.into_iter().chain(self.substitute))
+    }
+
+    /// Forgets the snapshots above `end`, which recovery has removed.
+    pub(super) fn truncate(&mut self, end: Offset) {
+        self.loose.take_if(|offset| *offset > end);
+        self.substitute.take_if(|offset| *offset > end);
+        self.untracked_max = self.untracked_max.min(end);
     }
 
     /// Forgets what an interrupted recovery has restored.

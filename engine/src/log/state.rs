@@ -31,7 +31,7 @@ impl Log {
     /// All aborted transactions in the order of their markers, if the index is in memory.
     pub fn aborted_transactions(&self) -> Option<Vec<AbortedTxn>> {
         self.aborted
-            .is_loaded()
+            .is_loaded_from(self.local_start_offset())
             .then(|| self.aborted.within(self.offsets.log_start()..Offset(i64::MAX)))
     }
 
@@ -184,6 +184,7 @@ impl Log {
         }
 
         if result.is_err() {
+            self.snapshots.on_untracked(offset);
             self.snapshots.schedule_retry();
         }
         self.on_metadata_file_written(result);
@@ -192,6 +193,7 @@ impl Log {
     /// Removes the snapshot at `offset`, unless a segment starts there.
     pub(super) fn remove_loose_snapshot<M>(&mut self, offset: Offset, ops: &mut Vec<Op<M>>) {
         if !self.segments.has(offset) {
+            self.snapshots.on_untracked(offset);
             self.remove_quietly(self.spec.dir.join(file_name(offset, SNAPSHOT_SUFFIX)), ops);
         }
     }
@@ -201,7 +203,7 @@ impl Log {
         self.maybe_write_epochs(ops);
         if !self.aborted.is_stored() {
             let range = self.segments.active().base_offset..Offset(i64::MAX);
-            self.aborted.store(range, &self.spec.dir, &mut self.in_flight_ops, ops);
+            self.store_aborted(range, ops);
         }
 
         // A log without appends since its last snapshot needs no new one.

@@ -89,12 +89,12 @@ impl Log {
 
         let index = self.segments.index_of(from);
         // A segment with corrupt or missing data must not be uploaded.
-        if self.segments[index].quarantined_from.is_some() {
+        if self.segments[index].is_quarantined() {
             return None;
         }
         let file = self.file_of(index, ops)?;
         let position = self.upload_position(index, from, ops)?;
-        if !self.load_aborted(ops) || !self.aborted.is_known_at(from) {
+        if !self.load_aborted(from, ops) || !self.aborted.is_known_at(from) {
             return None;
         }
 

@@ -6,7 +6,8 @@
 //!
 //! A `read_committed` consumer receives the aborted transactions that overlap its fetch, and skips
 //! their records. Each entry is stored in the index of the segment that holds its marker, which is
-//! its last offset. The files are loaded on first use, and a log without transactions has none.
+//! its last offset. A read loads the files from its own segment on, and a roll frees the entries that
+//! no reader needs. A log without transactions has no files.
 //!
 //! The files are always correct for offsets below the log end. An entry is stored **before** its
 //! marker is written. If the marker never reaches the log, the entry is removed before its offset
@@ -39,6 +40,8 @@ use crate::segment::{TXN_INDEX_SUFFIX, parse_file_name};
 pub const ENTRY_BYTES: usize = 34;
 /// The only version of the entry format.
 const ENTRY_VERSION: i16 = 0;
+/// The value of [`TxnIndex::loaded_from`] before any file is read.
+const NOTHING_LOADED: Offset = Offset(i64::MAX);
 
 /// A transaction that was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,18 +117,13 @@ pub(crate) enum TxnIndexStep {
     Scanned,
 }
 
-/// How much of the index is in memory.
-#[derive(Debug)]
-enum LoadState {
-    /// The entries in the files are not in memory.
-    Unloaded,
-    Loading(Box<Loading>),
-    /// All entries are in memory.
-    Loaded,
-}
-
+/// The progress of reading index files.
 #[derive(Debug, Default)]
 struct Loading {
+    /// The base offsets of the segments whose files are loaded.
+    bases: Range<Offset>,
+    /// Whether a listing has shown which files exist. Otherwise each segment's file is tried.
+    is_listed: bool,
     /// The segments whose files remain to be read, in reverse order.
     unread: Vec<Offset>,
     /// The number of consecutive loads that failed before this one.
@@ -213,7 +211,9 @@ pub(crate) struct AbortedTxns(Option<Box<TxnIndex>>);
 pub(crate) struct TxnIndex {
     /// The entries, keyed by last offset.
     entries: BTreeMap<Offset, AbortedTxn>,
-    load_state: LoadState,
+    /// All entries from this offset on are in memory. It is 0 for the whole log.
+    loaded_from: Offset,
+    loading: Option<Box<Loading>>,
     /// The first offset that may not be written until its segment's index file is stored.
     unstored_from: Option<Offset>,
     /// Whether an index file is being written.
@@ -228,11 +228,12 @@ pub(crate) struct TxnIndex {
 }
 
 impl TxnIndex {
-    const fn new(load_state: LoadState) -> Self {
+    const fn new(loaded_from: Offset) -> Self {
         let entries = BTreeMap::new();
         Self {
             entries,
-            load_state,
+            loaded_from,
+            loading: None,
             unstored_from: None,
             is_storing: false,
             tail: None,
@@ -242,9 +243,17 @@ impl TxnIndex {
         }
     }
 
-    /// Returns whether all entries are in memory.
-    pub(crate) const fn is_loaded(&self) -> bool {
-        matches!(self.load_state, LoadState::Loaded)
+    /// Returns whether the entries for a read from `offset` are in memory.
+    pub(crate) fn is_loaded_from(&self, offset: Offset) -> bool {
+        offset >= self.loaded_from
+    }
+
+    /// Returns whether neither the memory nor the files have an entry.
+    pub(crate) fn is_known_empty(&self) -> bool {
+        self.entries.is_empty()
+            && self.is_loaded_from(Offset(0))
+            && self.is_known_at(Offset(0))
+            && self.is_stored()
     }
 
     /// Returns whether the loaded entries are complete for a read from `offset`.
@@ -287,7 +296,7 @@ impl TxnIndex {
 }
 
 /// The shared state of logs that are known to have no aborted transactions.
-static NONE: TxnIndex = TxnIndex::new(LoadState::Loaded);
+static NONE: TxnIndex = TxnIndex::new(Offset(0));
 
 impl std::ops::Deref for AbortedTxns {
     type Target = TxnIndex;
@@ -299,7 +308,7 @@ impl std::ops::Deref for AbortedTxns {
 
 impl std::ops::DerefMut for AbortedTxns {
     fn deref_mut(&mut self) -> &mut TxnIndex {
-        self.0.get_or_insert_with(|| Box::new(TxnIndex::new(LoadState::Loaded)))
+        self.0.get_or_insert_with(|| Box::new(TxnIndex::new(Offset(0))))
     }
 }
 
@@ -311,7 +320,7 @@ impl AbortedTxns {
 
     /// Creates the index of an existing log, whose files are not loaded yet.
     pub(crate) fn unloaded() -> Self {
-        Self(Some(Box::new(TxnIndex::new(LoadState::Unloaded))))
+        Self(Some(Box::new(TxnIndex::new(NOTHING_LOADED))))
     }
 
     /// Records a transaction that a marker ended, if it was aborted.
@@ -369,14 +378,15 @@ impl AbortedTxns {
     /// Makes the next use search for missing entries again, after a segment was repaired or
     /// deleted.
     pub(crate) fn retry_unknown(&mut self) {
-        if !self.is_known_at(Offset(0)) && self.is_loaded() {
-            self.load_state = LoadState::Unloaded;
+        if !self.is_known_at(Offset(0)) && self.loading.is_none() {
+            self.loaded_from = NOTHING_LOADED;
+            self.unknown_below = Offset(0);
         }
     }
 
     /// Frees the in-memory entries if they are all stored.
     pub(crate) fn shrink(&mut self) {
-        if self.holds_resources() && self.is_loaded() && self.is_stored() {
+        if self.holds_resources() && self.loading.is_none() && self.is_stored() {
             *self = Self::unloaded();
         }
     }

@@ -119,20 +119,22 @@ impl SegmentList {
         self.base_at(self.segments.partition_point(|segment| segment.base_offset <= offset))
     }
 
-    /// Returns a copy of the base offsets, for a loop that changes the log.
-    pub(crate) fn base_offsets(&self) -> Vec<Offset> {
-        self.segments.iter().map(|segment| segment.base_offset).collect()
-    }
-
     /// Returns whether any segment after segment `index` has data.
     pub(crate) fn has_data_after(&self, index: usize) -> bool {
         self.segments[index + 1..].iter().any(|segment| segment.bytes > 0)
     }
 
-    /// Visits every segment, which puts them all into the working set.
-    pub(crate) fn iter_mut(&mut self) -> IterMut<'_, Segment> {
-        self.members = (0..self.segments.len().saturating_sub(1)).map(Member::new).collect();
-        self.segments.iter_mut()
+    /// Returns the indexes of the segments whose base offsets are in `bases`.
+    pub(crate) fn starting_within(&self, bases: &Range<Offset>) -> Range<usize> {
+        let count_below = |end| self.segments.partition_point(|segment| segment.base_offset < end);
+        count_below(bases.start)..count_below(bases.end)
+    }
+
+    /// Visits the segments from index `first` on, which puts them into the working set.
+    pub(crate) fn iter_mut_from(&mut self, first: usize) -> IterMut<'_, Segment> {
+        self.members.retain(|member| member.index < first);
+        self.members.extend((first..self.segments.len().saturating_sub(1)).map(Member::new));
+        self.segments[first..].iter_mut()
     }
 
     /// Returns the indexes of the working set in ascending order.
@@ -212,14 +214,15 @@ impl SegmentList {
         self.active().bytes_before - first.bytes_before + self.active().bytes
     }
 
-    /// Computes the running totals again, because sealed segments have changed.
-    pub(crate) fn recount(&mut self) {
-        let mut total = 0;
-        for segment in &mut self.segments {
+    /// Computes the running totals again, because segments from index `first` on have changed.
+    pub(crate) fn recount(&mut self, first: usize) {
+        let (unchanged, changed) = self.segments.split_at_mut(first);
+        let mut total = unchanged.last().map_or(0, |last| last.bytes_before + last.bytes);
+        for segment in changed {
             segment.bytes_before = total;
             total += segment.bytes;
         }
-        self.running_max = Vec::new();
+        self.running_max.truncate(first);
     }
 
     /// Must be called when the known largest timestamp of the segment at `base` changes.
@@ -277,7 +280,7 @@ impl SegmentList {
         if !self.is_active(range.start) {
             self.member(range.start);
         }
-        self.recount();
+        self.recount(range.start);
         replaced
     }
 
@@ -363,7 +366,7 @@ impl From<Vec<Segment>> for SegmentList {
         let members =
             sealed.filter(|index| !segments[*index].is_at_rest()).map(Member::new).collect();
         let mut list = Self { segments, members, running_max: Vec::new() };
-        list.recount();
+        list.recount(0);
         debug_assert!(list.is_ascending(), "the segments are out of order");
         list
     }
@@ -394,14 +397,5 @@ impl IndexMut<usize> for SegmentList {
             self.member(index);
         }
         &mut self.segments[index]
-    }
-}
-
-impl<'a> IntoIterator for &'a mut SegmentList {
-    type Item = &'a mut Segment;
-    type IntoIter = IterMut<'a, Segment>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter_mut()
     }
 }

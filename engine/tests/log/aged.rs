@@ -1,11 +1,12 @@
 //! Tests that the cost of a log follows its current work, and not the data that it retains.
 
 use millrace_engine::{LogConfig, Offset, Opening, ReadOutcome, TxnOutcome};
+use millrace_world::Rng;
 
 use crate::TIMESTAMP;
 use crate::compaction::{compact, compacted, put};
 use crate::rig::{Rig, base_offset_of, batch, small_segments};
-use crate::transactions::{in_transaction, marker};
+use crate::transactions::{committed_entries, in_transaction, marker};
 
 /// The entries of a segment's offset index take 32 kB, and those of its time index 48 kB.
 const SEGMENT_BATCHES: i64 = 4000;
@@ -183,4 +184,110 @@ fn compaction_keeps_no_file_of_its_output() {
     compact(&mut rig).unwrap();
     assert!(rig.log.segment_count() > 10);
     assert_eq!(rig.log.open_file_count(), 1);
+}
+
+/// Appends an aborted transaction and a large record, so that each segment gets three of both.
+fn append_aborts(rig: &mut Rig, count: i64) {
+    for _ in 0..count {
+        let producer = rig.log.log_end_offset().0;
+        rig.append(&in_transaction(producer, 0)).unwrap();
+        rig.append(&marker(producer, 0, TxnOutcome::Aborted)).unwrap();
+        put(rig, "key", Some(&"x".repeat(1100)));
+    }
+    rig.advance_high_watermark();
+}
+
+fn restart_cleanly(rig: &mut Rig) {
+    let checkpoint = Some(rig.close());
+    rig.kill();
+    rig.reopen(Opening { is_clean: true, checkpoint, ..Opening::default() });
+    rig.listings = 0;
+}
+
+#[test]
+fn truncation_and_committed_read_of_the_end_cost_the_same_in_a_long_log() {
+    let [short, long] = [12, 300].map(|aborts| {
+        let mut rig = Rig::new(small_segments());
+        append_aborts(&mut rig, aborts);
+        restart_cleanly(&mut rig);
+        let before = rig.whole_reads;
+
+        let end = 3 * aborts - 12;
+        rig.truncate_to(end);
+        append_aborts(&mut rig, 1);
+        assert_eq!(committed_entries(&mut rig, end - 3, 1 << 20).len(), 2);
+        assert_eq!(rig.listings, 0);
+        let cost = rig.whole_reads - before;
+
+        assert_eq!(committed_entries(&mut rig, 0, 1 << 20).len() as i64, aborts - 3);
+        cost
+    });
+    assert_eq!(short, long);
+}
+
+#[test]
+fn committed_read_lists_no_directory_of_a_log_without_aborts() {
+    let mut rig = filled(2);
+    restart_cleanly(&mut rig);
+
+    rig.skips_aborted = true;
+    assert_eq!((rig.read(0, 1), rig.listings), (Ok(vec![0]), 0));
+}
+
+#[test]
+fn busy_log_frees_the_aborts_of_old_segments() {
+    let mut rig = Rig::new(small_segments());
+    append_aborts(&mut rig, 60);
+    assert_eq!(rig.log.aborted_transactions(), None);
+
+    assert_eq!(committed_entries(&mut rig, 0, 1 << 20).len(), 60);
+    assert_eq!(rig.log.aborted_transactions().map(|all| all.len()), Some(60));
+}
+
+#[test]
+fn truncation_lists_the_directory_if_a_file_at_the_end_is_missing() {
+    for suffix in [".snapshot", ".log"] {
+        let mut rig = Rig::new(small_segments());
+        append_aborts(&mut rig, 12);
+        restart_cleanly(&mut rig);
+        let base = base_offset_of(rig.segment_names().last().unwrap());
+        rig.remove(&format!("{base:020}{suffix}"));
+
+        rig.truncate_to(33);
+        rig.run_for_ms(2000);
+        rig.advance_high_watermark();
+
+        let end = if suffix == ".log" { base } else { 33 };
+        assert!(rig.listings > 0, "{suffix}");
+        assert_eq!(rig.log.log_end_offset(), Offset(end), "{suffix}");
+        assert_eq!(committed_entries(&mut rig, 0, 1 << 20).len() as i64, end / 3, "{suffix}");
+    }
+}
+
+#[test]
+fn truncations_between_restarts_leave_no_stale_producer_abort_or_snapshot() {
+    for seed in 0..30 {
+        let mut rng = Rng::new(seed);
+        let mut rig = Rig::with_seed(seed, small_segments());
+        for _ in 0..25 {
+            append_aborts(&mut rig, 1 + rng.below(6) as i64);
+            match rng.below(6) {
+                0 => restart_cleanly(&mut rig),
+                1 => reopen(&mut rig),
+                2 => rig.run_for_ms(120_000),
+                _ => {}
+            }
+
+            let aborts = (rig.log.log_end_offset().0 / 3 - rng.below(6) as i64).max(1);
+            rig.truncate_to(3 * aborts);
+            rig.advance_high_watermark();
+            assert_eq!(rig.log.producers().len() as i64, aborts, "seed {seed}");
+            let snapshots = rig.names_ending_with(".snapshot");
+            assert!(snapshots.iter().all(|name| base_offset_of(name) <= 3 * aborts), "seed {seed}");
+
+            let skipped = rng.below(aborts as u64) as i64;
+            let entries = committed_entries(&mut rig, 3 * skipped, 1 << 20);
+            assert_eq!(entries.len() as i64, aborts - skipped, "seed {seed}");
+        }
+    }
 }

@@ -40,11 +40,15 @@ fn increment_follows_neither_past_producers_nor_segments() {
         assert_eq!(file.update(&mut rig), 0);
 
         rig.append(&idempotent_batch(3, 1)).unwrap();
-        file.update(&mut rig)
+        let append_bytes = file.update(&mut rig);
+
+        rig.truncate_to(2 * history - 15);
+        (append_bytes, file.update(&mut rig))
     };
 
     // The append may also have begun a segment.
-    assert!(increment_bytes(1_000) < increment_bytes(10) + 100);
+    let [short, long] = [20, 1_000].map(increment_bytes);
+    assert!(long.0 < short.0 + 100 && long.1 < short.1 + 100, "{short:?}, {long:?}");
 }
 
 #[test]

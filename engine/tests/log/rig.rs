@@ -41,6 +41,8 @@ pub(crate) struct Rig {
     pub(crate) syncs: usize,
     pub(crate) prefetches: usize,
     pub(crate) opens: usize,
+    pub(crate) listings: usize,
+    pub(crate) whole_reads: usize,
     /// The bytes that the log has read.
     pub(crate) read_bytes: usize,
 }
@@ -93,6 +95,8 @@ impl Rig {
             syncs: 0,
             prefetches: 0,
             opens: 0,
+            listings: 0,
+            whole_reads: 0,
             read_bytes: 0,
         };
 
@@ -121,6 +125,8 @@ impl Rig {
                 Op::Sync { .. } | Op::SyncDir { .. } | Op::WriteWhole { .. } => self.syncs += 1,
                 Op::Prefetch { .. } => self.prefetches += 1,
                 Op::Open { .. } => self.opens += 1,
+                Op::List { .. } => self.listings += 1,
+                Op::ReadWhole { .. } => self.whole_reads += 1,
                 _ => {}
             }
         }

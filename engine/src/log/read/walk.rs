@@ -43,7 +43,7 @@ impl Job {
         if request.offset < log.local_start_offset() {
             return Step::Read(ReadOutcome::OutOfRange);
         }
-        if request.skips_aborted && !log.load_aborted(ops) {
+        if request.skips_aborted && !log.load_aborted(request.offset, ops) {
             return Step::Wait;
         }
         // With entries missing from the index, aborted records would be served as committed.

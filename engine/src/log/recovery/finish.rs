@@ -54,6 +54,7 @@ impl Contents {
     /// Removes the producer snapshots beyond the log end offset, and records the newest one between
     /// two base offsets, which the next snapshot replaces.
     pub(super) fn drop_stale_files<M>(&self, log: &mut Log, ops: &mut Vec<Op<M>>) {
+        log.snapshots.truncate(log.offsets.log_end());
         for offset in &self.all_snapshots {
             if *offset > log.offsets.log_end() {
                 let path = log.spec.dir.join(file_name(*offset, SNAPSHOT_SUFFIX));
@@ -150,10 +151,17 @@ impl Recovery {
         log.offsets.discard_unwritten();
 
         self.apply_inventory(log, &contents, ops);
-        let has_aborts = log.segments.iter().any(|segment| segment.abort_count > 0);
+        let recovered = &log.segments[self.kept_count()..];
+        let has_aborts = recovered.iter().any(|segment| segment.abort_count > 0);
         log.aborted.end_recovery(contents.has_txn_indexes || has_aborts, self.opening.is_clean);
 
         log.epochs.end_recovery(log.offsets.log_end(), contents.epoch_file.as_ref());
+
+        if let Some(earlier) = &mut self.previous.producers
+            && self.previous.kept_count > 0
+        {
+            log.producers.continue_tracking(earlier, log.offsets.written());
+        }
 
         self.restore_offsets(log);
         contents.drop_stale_files(log, ops);
@@ -206,7 +214,7 @@ impl Recovery {
             segment.time_index.keep_stored(&first.time_index);
         }
 
-        for index in 0..log.segments.len() {
+        for index in self.kept_count()..log.segments.len() {
             if log.segment_end(index) > log.offsets.durable() {
                 log.segments[index].synced_bytes = 0;
             }
@@ -273,7 +281,8 @@ impl Log {
         }
 
         if let Stage::Finishing(finish) = recovery.stage {
-            if self.repair_txn_indexes(ops) {
+            let from = self.segments[recovery.kept_count()].base_offset;
+            if self.repair_txn_indexes(from, ops) {
                 self.sync_and_open(finish, now, ops);
             }
             return;
@@ -317,6 +326,7 @@ impl Log {
         }
 
         let report = recovery.report.clone();
+        let kept_count = recovery.kept_count();
         let is_directory_synced = finish.is_directory_synced;
         let synced_bytes = recovery.synced_if_intact(self, finish);
 
@@ -334,6 +344,7 @@ impl Log {
             }
         }
 
+        self.segments.recount(kept_count);
         self.become_ready(now, report);
         // The directory entry of a file that a crashed process created may not be durable. It must
         // be synced before data in that file is acknowledged.
@@ -345,8 +356,8 @@ impl Log {
         if let Some(bytes) = synced_bytes {
             self.segments.active_mut().synced_bytes = bytes;
         } else {
-            let is_unsynced =
-                self.offsets.has_unsynced() || self.segments.iter().any(Segment::is_unsynced);
+            let is_unsynced = self.offsets.has_unsynced()
+                || self.segments.working_set().any(Segment::is_unsynced);
             if is_unsynced {
                 self.sync.request();
             } else {
@@ -395,7 +406,7 @@ impl Log {
     }
 
     /// Runs a step with the recovery state temporarily taken out of the log.
-    fn with_recovery(&mut self, step: impl FnOnce(&mut Self, &mut Recovery)) {
+    pub(super) fn with_recovery(&mut self, step: impl FnOnce(&mut Self, &mut Recovery)) {
         if let Some(mut recovery) = self.take_recovery() {
             step(self, &mut recovery);
             self.phase = Phase::Opening(recovery);

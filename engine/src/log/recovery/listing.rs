@@ -3,11 +3,12 @@
 use millrace_io::{DirEntry, IoError, IoErrorKind, Now, Op};
 
 use crate::Offset;
-use crate::checkpoint_file::LEADER_EPOCH_FILE;
+use crate::checkpoint::find_segment;
 use crate::in_flight::Pending;
 use crate::index::{OffsetIndex, TimeIndex};
 use crate::log::Log;
 use crate::log::offsets::Offsets;
+use crate::log::recovery::INDEXED_FROM_BYTES;
 use crate::log::recovery::changes::logs;
 use crate::log::recovery::damage::inferred_sync_point;
 use crate::log::recovery::leftovers::remove_leftovers;
@@ -15,7 +16,6 @@ use crate::log::recovery::removed::check_not_missing;
 use crate::log::recovery::state::{
     Contents, Failure, Finish, Prepared, Progress, Recovery, Stage, Step,
 };
-use crate::log::recovery::{INDEXED_FROM_BYTES, SMALL_FILE_BYTES_MAX};
 use crate::log::retention::start_marker::{StartMarker, start_markers};
 use crate::log::txn_index::{self, AbortedTxns};
 use crate::partition_metadata::PARTITION_METADATA_FILE;
@@ -78,13 +78,7 @@ impl Recovery {
             return Ok(self.begin_empty(log, &contents, now, ops));
         }
 
-        let path = log.spec.dir.join(LEADER_EPOCH_FILE);
-        log.submit_recovery_op(Step::Epochs, ops, |token| Op::ReadWhole {
-            token,
-            path,
-            length_max: SMALL_FILE_BYTES_MAX,
-        });
-        Ok(Stage::Loading(Box::new(contents)))
+        Ok(log.begin_loading(contents, ops))
     }
 
     /// Completes the evidence from the final listing, and derives the segments and the log start.
@@ -271,7 +265,7 @@ impl Recovery {
                 segment.time_index = TimeIndex::empty();
             }
             // A truncation must not make the log read the time index of each older segment again.
-            let untouched = self.untouched().and_then(|untouched| untouched.segment(base));
+            let untouched = self.untouched().and_then(|state| find_segment(&state.segments, base));
             if let Some(checkpoint) = self.checkpointed_segment(base).or(untouched)
                 && checkpoint.bytes == entry.length
             {
@@ -290,7 +284,7 @@ impl Recovery {
 const INDEX_SUFFIXES: [&str; 3] = [OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX];
 
 /// Returns the offsets of the producer snapshots, in ascending order.
-fn snapshots(entries: &[DirEntry]) -> impl Iterator<Item = Offset> {
+pub(super) fn snapshots(entries: &[DirEntry]) -> impl Iterator<Item = Offset> {
     let files = entries.iter().filter(|entry| !entry.is_dir);
     let parsed = files.filter_map(|entry| parse_file_name(&entry.name));
     parsed.filter(|(_, suffix)| *suffix == SNAPSHOT_SUFFIX).map(|(offset, _)| offset)

@@ -190,7 +190,7 @@ impl Recovery {
 
     /// Sets the least number of entries that each segment's transaction index must have.
     fn restore_abort_counts(&self, log: &mut Log, contents: &Contents) {
-        for segment in &mut log.segments {
+        for segment in log.segments.iter_mut_from(self.kept_count()) {
             let recorded = self.previous.inventory.segment(segment.base_offset);
             // A segment that has shrunk may have lost markers, so its old count does not apply.
             let recorded = recorded.filter(|recorded| recorded.bytes <= segment.bytes);
@@ -212,11 +212,12 @@ impl Recovery {
             && !config.is_mirrored
             && !self.opening.is_same_boot
             && self.opening.other_replicas != OtherReplicas::None;
+        let recovered = &log.segments[self.kept_count()..];
         let timestamps =
-            log.segments.iter().filter_map(|segment| Some(segment.max_timestamp?.timestamp));
+            recovered.iter().filter_map(|segment| Some(segment.max_timestamp?.timestamp));
         let newest_ms = timestamps.max().filter(|ms| distrusts_file_times && *ms >= 0);
 
-        for segment in &mut log.segments {
+        for segment in log.segments.iter_mut_from(self.kept_count()) {
             // Retention needs the file's time for a segment without timestamps.
             let has_timestamps = segment.max_timestamp.is_some_and(|max| max.timestamp >= 0);
             let record_ms = if has_timestamps || segment.bytes == 0 { newest_ms } else { None };

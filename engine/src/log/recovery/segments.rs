@@ -54,7 +54,7 @@ impl Recovery {
 
         let from = self.scan_from(&contents);
         let index = log.segments.index_of(from);
-        for segment in log.segments.iter_mut().skip(index) {
+        for segment in log.segments.iter_mut_from(index) {
             segment.bytes = contents.file_length(segment.base_offset).unwrap_or(0);
         }
 
@@ -154,6 +154,12 @@ impl Recovery {
         result: Result<(FileRef, u64), IoError>,
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
+        let is_expected = result.as_ref().is_ok_and(|(_, length)| *length == scan.scanner.end());
+        if self.kept_count() > 0 && !is_expected {
+            // The next attempt lists the directory.
+            return Ok(Stage::Draining);
+        }
+
         let (file, length) = result.map_err(Failure::Io)?;
         if length < scan.scanner.end() {
             // The file has changed since the listing, so the evidence is collected again.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use millrace_io::{FileRef, IoError, Mono};
 
 use crate::Offset;
-use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint};
+use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint, find_segment};
 use crate::config::{Durability, LogConfig};
 use crate::inventory::Inventory;
 use crate::leader_epoch::LeaderEpochs;
@@ -75,6 +75,9 @@ pub(crate) struct Previous {
     pub(super) modified_ms: Option<i64>,
     /// The checkpoint that holds however far a truncation has come.
     pub(super) untouched: Option<PartitionCheckpoint>,
+    /// The number of leading segments that stay as they are (`reopening.rs`). The inventory and
+    /// that checkpoint omit them.
+    pub(super) kept_count: usize,
     /// The last segment that an earlier attempt marked as lost.
     pub(super) last_marked: Option<Offset>,
 }
@@ -401,7 +404,7 @@ impl Recovery {
     }
 
     pub(crate) fn checkpointed_segment(&self, base: Offset) -> Option<&SegmentCheckpoint> {
-        self.opening.checkpoint.as_ref()?.segment(base)
+        find_segment(&self.opening.checkpoint.as_ref()?.segments, base)
     }
 
     /// Returns the number of bytes of a segment that are known to be on disk.
@@ -429,6 +432,10 @@ impl Recovery {
     /// See [`crate::Log::checkpoint_during_truncation`].
     pub(crate) const fn untouched(&self) -> Option<&PartitionCheckpoint> {
         self.previous.untouched.as_ref()
+    }
+
+    pub(crate) const fn kept_count(&self) -> usize {
+        self.previous.kept_count
     }
 
     /// Returns when a paused recovery restarts.

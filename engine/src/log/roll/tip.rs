@@ -77,7 +77,7 @@ impl Tip {
         let is_full = self.bytes + bytes > u64::from(config.segment_bytes);
         let overflows_index = header.last_offset().0 - self.base.0 > i64::from(i32::MAX);
         // Batches after corrupt data in the same segment are not served until one is indexed.
-        let is_quarantined = active.base_offset == self.base && active.quarantined_from.is_some();
+        let is_quarantined = active.base_offset == self.base && active.is_quarantined();
         is_full
             || overflows_index
             || is_quarantined

@@ -72,6 +72,10 @@ impl SyncMarker {
         }
     }
 
+    pub(crate) fn is_present(&self) -> bool {
+        self.state == State::Present
+    }
+
     /// Records that the marker was created, or that recovery has found it.
     pub(crate) const fn on_present(&mut self) {
         self.state = State::Present;

@@ -13,7 +13,7 @@ use crate::event::LogEvent;
 use crate::in_flight::{InFlightOps, Outcome, Pending, is_exhausted};
 use crate::log::append::storage::Storage;
 use crate::log::txn_index::{
-    AbortedTxn, AbortedTxns, ENTRY_BYTES, FileAppend, LoadState, Tail, TxnIndex, TxnIndexStep,
+    AbortedTxn, AbortedTxns, ENTRY_BYTES, FileAppend, Loading, Tail, TxnIndex, TxnIndexStep,
     has_entries,
 };
 use crate::log::{Log, Phase};
@@ -26,6 +26,9 @@ pub(crate) const FILE_BYTES_MAX: u32 = 1 << 30;
 /// The number of consecutive failed loads after which a log with a waiting write fails.
 const LOAD_FAILURES_MAX: u8 = 8;
 
+/// The most segments whose files are tried without a listing of the directory.
+const UNLISTED_SEGMENTS_MAX: usize = 16;
+
 /// Returns the base offsets of the segments with a non-empty index file, in descending order.
 fn files_of(entries: &[DirEntry]) -> Vec<Offset> {
     let files = entries.iter().filter(|entry| has_entries(entry));
@@ -36,51 +39,15 @@ fn files_of(entries: &[DirEntry]) -> Vec<Offset> {
 }
 
 impl AbortedTxns {
-    /// Returns whether all aborted transactions are in memory, and starts loading them if not.
-    pub(crate) fn load<M>(
+    /// Starts storing the entries from offset `from` on, in the file of the segment with `range`.
+    fn store<M>(
         &mut self,
-        dir: &Path,
-        in_flight_ops: &mut InFlightOps,
-        ops: &mut Vec<Op<M>>,
-    ) -> bool {
-        match self.load_state {
-            LoadState::Loaded => return true,
-            LoadState::Loading(_) => return false,
-            LoadState::Unloaded => {}
-        }
-
-        self.load_state = LoadState::Loading(Box::default());
-        let path = dir.to_owned();
-        let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Listed));
-        ops.push(Op::List { token, path, details: Details::WithSuffix(TXN_INDEX_SUFFIX) });
-        false
-    }
-
-    /// Returns whether the entries for the markers in the next write are stored. If not, it starts
-    /// storing them and the write must wait.
-    ///
-    /// `range` is the offset range of the segment being written.
-    pub(crate) fn store<M>(
-        &mut self,
+        from: Offset,
         range: Range<Offset>,
         dir: &Path,
         in_flight_ops: &mut InFlightOps,
         ops: &mut Vec<Op<M>>,
-    ) -> bool {
-        if self.is_storing {
-            return false;
-        }
-        let Some(from) = self.unstored_from.filter(|from| *from < range.end) else {
-            return true;
-        };
-        // The file may hold older entries, which must be loaded first.
-        if !self.load(dir, in_flight_ops, ops) {
-            if let LoadState::Loading(loading) = &mut self.load_state {
-                loading.blocks_write = true;
-            }
-            return false;
-        }
-
+    ) {
         // The entries are appended if the file's length is known. Otherwise the file is replaced.
         let tail = self.tail.take().filter(|tail| tail.segment == range.start);
         let (position, first) = tail.map_or((0, range.start), |tail| (tail.bytes, from));
@@ -106,11 +73,10 @@ impl AbortedTxns {
             let token = in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Stored { from }));
             ops.push(Op::WriteWhole { token, path, content });
         }
-        false
     }
 
-    /// Rewrites the index files that do not match the log's markers. `bases` lists all segments,
-    /// and `read` has the content of the files that are not empty.
+    /// Rewrites the index files that do not match the log's markers. `bases` lists the last
+    /// segments, and `read` has the content of the files that are not empty.
     fn rewrite_stale_files<M>(
         &self,
         bases: &[Offset],
@@ -179,9 +145,65 @@ impl AbortedTxns {
 }
 
 impl Log {
-    /// Returns whether all aborted transactions are in memory, and starts loading them if not.
-    pub(crate) fn load_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        self.aborted.load(&self.spec.dir, &mut self.in_flight_ops, ops)
+    /// Returns whether the aborted transactions from offset `from` on are in memory, and starts
+    /// loading them if not.
+    pub(crate) fn load_aborted<M>(&mut self, from: Offset, ops: &mut Vec<Op<M>>) -> bool {
+        if self.aborted.is_loaded_from(from) {
+            return true;
+        }
+        if self.aborted.loading.is_some() {
+            return false;
+        }
+
+        // Compaction moves entries between the files, and needs them all.
+        let first = if self.is_uncompacted() { self.segments.index_of(from) } else { 0 };
+        let start = if first == 0 { Offset(0) } else { self.segments[first].base_offset };
+        let bases = start..self.aborted.loaded_from;
+        let segments = &self.segments[self.segments.starting_within(&bases)];
+        let is_listed = first == 0 || segments.len() > UNLISTED_SEGMENTS_MAX;
+        let mut loading = Loading { bases, is_listed, ..Loading::default() };
+
+        if is_listed {
+            let path = self.spec.dir.clone();
+            let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Listed));
+            ops.push(Op::List { token, path, details: Details::WithSuffix(TXN_INDEX_SUFFIX) });
+        } else {
+            loading.unread = segments.iter().rev().map(|segment| segment.base_offset).collect();
+            self.read_txn_index(start, ops);
+        }
+        self.aborted.loading = Some(Box::new(loading));
+        false
+    }
+
+    fn read_txn_index<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {
+        let path = self.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
+        let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Read));
+        ops.push(Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX });
+    }
+
+    /// Returns whether the entries for the markers in the next write are stored. If not, it starts
+    /// storing them and the write must wait.
+    ///
+    /// `range` is the offset range of the segment being written.
+    pub(in crate::log) fn store_aborted<M>(
+        &mut self,
+        range: Range<Offset>,
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
+        if self.aborted.is_storing {
+            return false;
+        }
+        let Some(from) = self.aborted.unstored_from.filter(|from| *from < range.end) else {
+            return true;
+        };
+
+        // The file may hold older entries, which must be loaded first.
+        if self.load_aborted(range.start, ops) {
+            self.aborted.store(from, range, &self.spec.dir, &mut self.in_flight_ops, ops);
+        } else if let Some(loading) = &mut self.aborted.loading {
+            loading.blocks_write = true;
+        }
+        false
     }
 
     /// Ends the write of the entries from offset `from` on. After an error, they are written again.
@@ -200,11 +222,16 @@ impl Log {
         }
     }
 
-    /// Makes a recovered log's index files match its markers. Returns true once they do.
-    pub(in crate::log) fn repair_txn_indexes<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
+    /// Makes a recovered log's index files match its markers from offset `from` on. Returns true
+    /// once they do.
+    pub(in crate::log) fn repair_txn_indexes<M>(
+        &mut self,
+        from: Offset,
+        ops: &mut Vec<Op<M>>,
+    ) -> bool {
         // The load ends by rewriting the files that differ, and clears the flag.
         if self.aborted.needs_repair {
-            self.load_aborted(ops);
+            self.load_aborted(from, ops);
         }
         !self.aborted.needs_repair
     }
@@ -220,8 +247,9 @@ impl Log {
         match step {
             TxnIndexStep::Listed => match outcome.listed() {
                 Ok(entries) => {
-                    if let LoadState::Loading(loading) = &mut self.aborted.load_state {
+                    if let Some(loading) = &mut self.aborted.loading {
                         loading.unread = files_of(&entries);
+                        loading.unread.retain(|base| loading.bases.contains(base));
                     }
                     self.read_txn_indexes(now, ops);
                 }
@@ -233,9 +261,13 @@ impl Log {
                     self.read_txn_indexes(now, ops);
                 }
                 Err(error) if error.kind == IoErrorKind::NotFound => {
-                    // Retention deleted the file, or compaction merged its entries into another.
-                    self.aborted.load_state = LoadState::Unloaded;
-                    self.load_aborted(ops);
+                    if let Some(stale) = self.aborted.loading.take_if(|loading| loading.is_listed) {
+                        // Retention deleted the file, or compaction merged it into another.
+                        self.load_aborted(stale.bases.start, ops);
+                    } else {
+                        self.load_txn_index_file(Bytes::new());
+                        self.read_txn_indexes(now, ops);
+                    }
                 }
                 Err(error) => self.on_txn_index_unreadable(now, error, ops),
             },
@@ -264,8 +296,8 @@ impl Log {
 
     /// Adds the entries of the file that was just read.
     fn load_txn_index_file(&mut self, bytes: Bytes) {
-        let TxnIndex { entries: loaded, load_state, needs_repair, .. } = &mut *self.aborted;
-        let LoadState::Loading(loading) = load_state else { return };
+        let TxnIndex { entries: loaded, loading, needs_repair, .. } = &mut *self.aborted;
+        let Some(loading) = loading else { return };
         let Some(segment) = loading.unread.pop() else { return };
 
         let (chunks, rest) = bytes.as_chunks::<ENTRY_BYTES>();
@@ -301,40 +333,34 @@ impl Log {
 
     /// Reads the next file, or resumes the work that was waiting for the index.
     fn read_txn_indexes<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
-        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return };
+        let Some(loading) = &self.aborted.loading else { return };
         if let Some(base) = loading.unread.last() {
-            let path = self.spec.dir.join(file_name(*base, TXN_INDEX_SUFFIX));
-            let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Read));
-            ops.push(Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX });
-            return;
+            return self.read_txn_index(*base, ops);
         }
         if self.rebuild_aborted(ops) {
             return;
         }
 
-        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return };
-        let read = mem::take(&mut loading.read);
-        self.aborted.load_state = LoadState::Loaded;
+        let Some(loading) = self.aborted.loading.take() else { return };
+        self.aborted.loaded_from = loading.bases.start;
         if let Some(first) = self.segments.first() {
             self.aborted.drop_below(first.base_offset);
         }
 
         if mem::take(&mut self.aborted.needs_repair) {
             self.aborted.unstored_from = None;
-            let bases = self.segments.base_offsets();
+            let segments = &self.segments[self.segments.starting_within(&loading.bases)];
+            let bases: Vec<_> = segments.iter().map(|segment| segment.base_offset).collect();
             self.aborted.rewrite_stale_files(
                 &bases,
-                &read,
+                &loading.read,
                 &self.spec.dir,
                 &mut self.in_flight_ops,
                 ops,
             );
         }
         // A log without aborted transactions frees the index's allocation.
-        if !self.aborted.holds_resources()
-            && self.aborted.is_stored()
-            && self.aborted.is_known_at(Offset(0))
-        {
+        if self.aborted.is_known_empty() {
             self.aborted = AbortedTxns::none();
         }
 
@@ -356,8 +382,8 @@ impl Log {
             return;
         }
 
-        self.load_aborted(ops);
-        if let LoadState::Loading(loading) = &mut self.aborted.load_state {
+        self.load_aborted(self.segments.active().base_offset, ops);
+        if let Some(loading) = &mut self.aborted.loading {
             loading.failures = failures;
         }
     }
@@ -365,10 +391,7 @@ impl Log {
     /// Fails the work that waits for the index, which cannot be read. The next use retries the
     /// load.
     fn on_txn_index_unreadable<M>(&mut self, now: Now, error: IoError, ops: &mut Vec<Op<M>>) {
-        let failed_load = match mem::replace(&mut self.aborted.load_state, LoadState::Unloaded) {
-            LoadState::Loading(loading) => loading,
-            LoadState::Loaded | LoadState::Unloaded => Box::default(),
-        };
+        let failed_load = self.aborted.loading.take().unwrap_or_default();
 
         // A lack of file descriptors or memory never fails a log, and an immediate retry would
         // spin. The waiting appends fail instead, and the log accepts new ones after a delay.

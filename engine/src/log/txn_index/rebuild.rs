@@ -10,7 +10,7 @@ use millrace_io::{IoError, IoErrorKind, Op, OpenMode};
 use crate::Offset;
 use crate::in_flight::{Outcome, Pending};
 use crate::log::recovery::scan::{ScanStep, Scanner};
-use crate::log::txn_index::{LoadState, Rebuild, TxnIndexStep};
+use crate::log::txn_index::{Rebuild, TxnIndexStep};
 use crate::log::{Log, Phase};
 use crate::segment::{TXN_INDEX_SUFFIX, file_name, log_name};
 
@@ -26,32 +26,55 @@ impl Log {
 
     /// Frees the entries, and keeps their counts for the next load.
     pub(in crate::log) fn unload_aborted(&mut self) {
-        if !self.aborted.holds_resources() {
+        self.keep_abort_counts(self.segments.len());
+        self.aborted.shrink();
+    }
+
+    /// Frees the entries below the oldest segment that is in use.
+    pub(in crate::log) fn unload_unused_aborted(&mut self) {
+        let is_in_use = self.aborted.loading.is_some() || self.reader.is_busy();
+        if !self.aborted.holds_resources() || is_in_use || !self.is_uncompacted() {
             return;
         }
 
-        for index in 0..self.segments.len() {
+        let oldest = self.segments.working_indexes().next().unwrap_or(0);
+        let base = self.segments[oldest].base_offset;
+        if self.aborted.entries.range(..base).next().is_some() {
+            self.keep_abort_counts(oldest);
+            self.aborted.drop_below(base);
+            self.aborted.loaded_from = self.aborted.loaded_from.max(base);
+        }
+    }
+
+    /// Records in the first `segment_count` segments how many entries they have in memory.
+    fn keep_abort_counts(&mut self, segment_count: usize) {
+        let Some((first, _)) = self.aborted.entries.first_key_value() else { return };
+        for index in self.segments.index_of(*first)..segment_count {
             let count = self.abort_count(index);
             if count != self.segments[index].abort_count {
                 self.segments[index].abort_count = count;
             }
         }
-        self.aborted.shrink();
     }
 
-    /// Returns the offset ranges of the segments that have fewer entries than they had.
-    fn ranges_lacking_aborts(&self) -> Vec<Range<Offset>> {
+    /// Returns the offset ranges of the loaded segments that have fewer entries than they had.
+    fn ranges_lacking_aborts(&self, bases: &Range<Offset>) -> Vec<Range<Offset>> {
         let lacks = |index: &usize| {
             self.aborted.count_within(self.offsets_of(*index)) < self.segments[*index].abort_count
         };
-        (0..self.segments.len()).filter(lacks).map(|index| self.offsets_of(index)).collect()
+        self.segments
+            .starting_within(bases)
+            .filter(lacks)
+            .map(|index| self.offsets_of(index))
+            .collect()
     }
 
     /// Starts the next step of a rebuild. Returns false if none is needed.
     pub(super) fn rebuild_aborted<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
-        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return false };
+        let Some(loading) = &mut self.aborted.loading else { return false };
+        let bases = loading.bases.clone();
         let mut rebuild = loading.rebuild.take().unwrap_or_else(|| Rebuild {
-            incomplete: self.ranges_lacking_aborts(),
+            incomplete: self.ranges_lacking_aborts(&bases),
             ..Rebuild::default()
         });
 
@@ -64,7 +87,7 @@ impl Log {
             return false;
         }
 
-        if let LoadState::Loading(loading) = &mut self.aborted.load_state {
+        if let Some(loading) = &mut self.aborted.loading {
             loading.rebuild = Some(rebuild);
         }
         true
@@ -72,7 +95,7 @@ impl Log {
 
     /// Handles the result of [`Rebuild::scan`].
     pub(super) fn on_abort_scan(&mut self, outcome: Outcome) -> Result<(), IoError> {
-        let LoadState::Loading(loading) = &mut self.aborted.load_state else { return Ok(()) };
+        let Some(loading) = &mut self.aborted.loading else { return Ok(()) };
         let rebuild = loading.rebuild.as_mut().expect("a rebuild started the operation");
 
         if let Some((_, scanner)) = &mut rebuild.source {
@@ -131,7 +154,7 @@ impl Rebuild {
         }
         let index = log.segments.index_of(next);
         let segment = &log.segments[index];
-        if segment.quarantined_from.is_some() {
+        if segment.is_quarantined() {
             return false;
         }
         self.segment = segment.base_offset;
@@ -168,11 +191,10 @@ impl Rebuild {
         let incomplete_end = self.incomplete.last().map_or(Offset(0), |last| last.end);
         if first_quarantined.is_some_and(|base| base < incomplete_end) {
             // An entry that was derived across a gap may have the wrong first offset.
-            log.aborted.unknown_below = incomplete_end;
+            log.aborted.unknown_below = log.aborted.unknown_below.max(incomplete_end);
             return;
         }
 
-        log.aborted.unknown_below = Offset(0);
         for txn in &self.aborted {
             log.aborted.entries.entry(txn.last_offset).or_insert(*txn);
         }

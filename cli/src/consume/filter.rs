@@ -2,13 +2,12 @@
 
 use clap::Args;
 use millrace_engine::LogRecord;
-use regex::bytes::{Regex, RegexBuilder};
+use millrace_text::pattern::compile_for_bytes;
+use regex::bytes::Regex;
 
 use crate::error::CliError;
 use crate::start::Start;
 
-/// The crate's default of 10 MiB leaves too little for the reversed automata of Unicode classes.
-const COMPILED_BYTES_MAX: usize = 40 << 20;
 /// A group would commit or accept the records that a filter has skipped.
 const GROUPS: [&str; 2] = ["group", "share"];
 
@@ -23,7 +22,7 @@ pub(super) struct Filter {
     #[arg(long, value_name = "TIME", value_parser = time, allow_hyphen_values = true, conflicts_with_all = GROUPS)]
     time_until: Option<i64>,
     /// Print only the records whose value contains a match of this regular expression. (?i) ignores case.
-    #[arg(long, value_name = "REGEX", value_parser = pattern, allow_hyphen_values = true, conflicts_with_all = GROUPS)]
+    #[arg(long, value_name = "REGEX", value_parser = compile_for_bytes, allow_hyphen_values = true, conflicts_with_all = GROUPS)]
     grep: Option<Regex>,
 }
 
@@ -46,10 +45,6 @@ impl Filter {
     }
 }
 
-fn pattern(text: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build()
-}
-
 /// Parses the forms of a position that are times.
 fn time(text: &str) -> Result<i64, String> {
     match text.parse() {
@@ -66,6 +61,6 @@ fn time(text: &str) -> Result<i64, String> {
 mod tests {
     #[test]
     fn long_repetition_of_a_unicode_class_is_accepted() {
-        assert!(super::pattern(r"\w{300}").unwrap().is_match(&[b'a'; 300]));
+        assert!(super::compile_for_bytes(r"\w{300}").unwrap().is_match(&[b'a'; 300]));
     }
 }

@@ -49,6 +49,12 @@ pub fn compile(pattern: &str, compiled_bytes_max: usize) -> Result<Regex, Patter
     Ok(builder.dfa_size_limit(CACHE_BYTES_MAX).build()?)
 }
 
+/// Compiles a pattern for the values of records, with the crate's larger default cache.
+pub fn compile_for_bytes(pattern: &str) -> Result<regex::bytes::Regex, regex::Error> {
+    let size_limit = DEFAULT_COMPILED_BYTES_MAX * REVERSED_FACTOR;
+    regex::bytes::RegexBuilder::new(pattern).size_limit(size_limit).build()
+}
+
 #[cfg(test)]
 mod tests {
     use super::{DEFAULT_COMPILED_BYTES_MAX, compile_anchored};

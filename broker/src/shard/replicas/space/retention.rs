@@ -391,3 +391,27 @@ impl Rounds {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_disk_that_nothing_relieves_reports_an_obstacle() {
+        let disputed = Outcome { disputed: 1, ..Outcome::default() };
+        for (stored, is_protected, outcome, alone_ms, expected) in [
+            (800, true, disputed, 60_000, None),
+            (810, true, disputed, 0, Some(Obstacle::Protected)),
+            (850, false, disputed, 60_000, None),
+            (860, false, disputed, ALONE_MS, None),
+            (860, false, disputed, 60_000, Some(Obstacle::Replicas)),
+            (860, false, Outcome { offloaded: 1, ..disputed }, 60_000, None),
+            (860, false, Outcome { has_shortened: true, ..disputed }, 60_000, None),
+        ] {
+            let room = Room { stored, capacity: 1000, reserve: 200, is_dedicated: true };
+            let rounds = Rounds { room, alone_since: Some(Mono(0)), ..Rounds::default() };
+            let obstacle = rounds.find_obstacle(Mono(0).plus_ms(alone_ms), is_protected, outcome);
+            assert_eq!(obstacle, expected, "{stored}, {outcome:?}");
+        }
+    }
+}

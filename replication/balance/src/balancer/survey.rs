@@ -254,8 +254,8 @@ impl<'a> Survey<'a> {
             }
         }
 
-        // A node's total may be at either end of its uncertain range, and the mean is in the middle.
-        let margin_bytes = uncertainty / self.cluster.nodes.len().max(1) as u64 / 2;
+        // The mean may be too low by this much, so a node whose peaks are known looks too full.
+        let margin_bytes = uncertainty / self.cluster.nodes.len().max(1) as u64;
         self.plan(Scope::Balance, margin_bytes)
     }
 

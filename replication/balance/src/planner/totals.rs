@@ -81,8 +81,10 @@ pub(super) fn even_out(layer: &mut Layer<'_, '_>, load_error: u64) {
     let mut totals = Totals::new(layer);
 
     // Measurements fluctuate, so a load is corrected only if it is off by twice the tolerance.
+    // No error excuses a node that is nearly empty.
+    let deviation_max = 2 * totals.tolerance + load_error.min(totals.mean / 2);
     let mut outliers = nodes.clone();
-    outliers.retain(|node| totals.deviation(*node) > 2 * totals.tolerance + load_error);
+    outliers.retain(|node| totals.deviation(*node) > deviation_max);
     outliers.sort_by_key(|node| Reverse(totals.deviation(*node)));
     for exchange in EXCHANGES {
         for &node in &outliers {

@@ -239,7 +239,7 @@ def back_up(it, count):
     it.wait("the partition is in the store", lambda: any("manifest" in path for path in stored_objects(it)))
 
     copies = [it.node() for _ in originals]
-    for original, copy in zip(originals, copies):
+    for original, copy in zip(originals, copies, strict=True):
         original.stop()
         shutil.copytree(original.data, copy.data)
     return originals, copies
@@ -264,7 +264,8 @@ def copies_with_their_own_list_replace_no_original(it):
     it.start(originals[2])
     _, status = it.tool("cluster", "status", at=originals[0])
     it.checks.true(f"the originals are the members: {status}", all(node.address in status for node in originals))
-    it.checks.true("the copies neither exit nor serve", all(copy.process.is_up() and not copy.get("/readyz") for copy in copies))
+    are_idle = all(copy.process.is_up() and not copy.get("/readyz") for copy in copies)
+    it.checks.true("the copies neither exit nor serve", are_idle)
 
 
 def a_copy_of_a_tiered_single_node_starts_only_without_its_original(it):
@@ -311,7 +312,7 @@ def nodes_move_one_at_a_time_with_only_the_new_addresses(it):
     it.write(numbers(0, 10))
 
     successors = [it.node() for _ in originals]
-    for original, successor in zip(originals, successors):
+    for original, successor in zip(originals, successors, strict=True):
         original.stop()
         os.rename(original.data, successor.data)
         it.start(successor, *successors)

@@ -130,7 +130,8 @@ def tour(it: Cluster, browser: Browser) -> None:
     ]):
         browser.click(link)
         browser.shows(*texts)
-        it.checks.true("only failed checks state a problem", "No connection to the cluster" not in browser.value("document.body.innerText"))
+        body = browser.value("document.body.innerText")
+        it.checks.true("only failed checks state a problem", "No connection to the cluster" not in body)
         browser.picture(f"step-{step}")
     browser.click("Overview")
     browser.resize(400)

@@ -99,6 +99,10 @@ pub(crate) struct Control {
 }
 
 impl Control {
+    fn is_rehearsal(&self, image: &Image) -> bool {
+        self.is_read_only || access::is_rehearsal(image)
+    }
+
     pub(crate) const fn access(&self) -> Access {
         self.access
     }
@@ -183,7 +187,7 @@ impl Control {
         let cluster_id = view.cluster_id.to_owned();
         let store_id = self.store_id;
 
-        if self.is_read_only || access::is_rehearsal(view.image) {
+        if self.is_rehearsal(view.image) {
             self.spawn(env, |io| async move {
                 let (owner, _) = Identity::read(&io).await?;
                 // A rehearsal has its own cluster id, so only the store's id is compared.
@@ -362,7 +366,7 @@ impl Control {
         self.access = Access::Unchecked;
 
         let superseded = newest.filter(|backup| access::supersedes(view.image, backup));
-        if self.is_read_only || access::is_rehearsal(view.image) {
+        if self.is_rehearsal(view.image) {
             self.access = Access::Rehearsal;
             let message = "this node serves a rehearsal, and writes nothing to the store";
             env.events.push_back(Event::Problem(None, message.to_owned()));

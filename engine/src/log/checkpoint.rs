@@ -71,11 +71,13 @@ impl Log {
     }
 
     pub(crate) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
-        let count = if self.directory.is_missing() { 0 } else { self.segments.len() };
-        self.segment_checkpoints_of(0..count)
+        self.segment_checkpoints_of(0..self.segments.len())
     }
 
     pub(super) fn segment_checkpoints_of(&self, indexes: Range<usize>) -> Vec<SegmentCheckpoint> {
+        if self.directory.is_missing() {
+            return Vec::new();
+        }
         indexes.map(|index| self.segment_checkpoint(index)).collect()
     }
 

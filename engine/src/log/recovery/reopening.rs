@@ -49,10 +49,9 @@ impl Log {
         let (untouched, kept_count) =
             opening.truncated_at.and_then(|end| self.summary_below(end)).unzip();
         let kept_count = kept_count.unwrap_or(0);
-        let count = if self.directory.is_missing() { 0 } else { self.segments.len() };
 
         let mut inventory = Inventory {
-            segments: self.segment_checkpoints_of(kept_count..count),
+            segments: self.segment_checkpoints_of(kept_count..self.segments.len()),
             log_start: opening.log_start,
             end: self.offsets.written(),
             safe_end: opening.truncated_at.unwrap_or(self.offsets.written()),

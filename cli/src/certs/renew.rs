@@ -89,7 +89,7 @@ impl Renew {
             return Ok(Vec::new());
         };
 
-        let leaf = keystore.chain.first().filter(|_| authority.has_issued(&keystore));
+        let leaf = if authority.has_issued(&keystore) { keystore.chain.first() } else { None };
         let Some(Ok(certificate)) = leaf.map(Certificate::read) else {
             warn(&format!("{} is skipped: it is from another CA", path.display()));
             return Ok(Vec::new());

@@ -66,10 +66,11 @@ impl MetadataMut<'_> {
     /// Returns the addresses in a starting node's metadata, if they include neither its own nor a
     /// configured one. Otherwise the set is empty.
     pub(super) fn abandoned_routes(&self) -> BTreeSet<Route> {
-        let setup = &self.cx.setup;
-        let Some(log) = self.state.quorum_log().filter(|_| self.state.probes.is_checking()) else {
+        if !self.state.probes.is_checking() {
             return BTreeSet::new();
-        };
+        }
+        let Some(log) = self.state.quorum_log() else { return BTreeSet::new() };
+        let setup = &self.cx.setup;
 
         // The voter set is current, while the brokers may come from an older snapshot.
         let mut recorded = self.state.relocation.stored.clone();

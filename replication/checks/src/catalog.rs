@@ -84,7 +84,8 @@ const FREE_SPACE: &str = "Enlarge the disk, lower retention.bytes or retention.m
 const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
 
 checks! {
-    /// A kind of problem. Causes are ordered before their effects.
+    /// A kind of problem. Causes are ordered before their effects, but new checks go last, so that
+    /// the variants keep their numbers.
     enum Check;
 
     Unreachable "unreachable" Error Client,
@@ -151,24 +152,6 @@ checks! {
     DiskFilling "disk-filling" Warning Node,
         "A disk will be full within a day if it keeps filling at its present rate.",
         FREE_SPACE;
-    RetentionBlocked "retention-blocked" Warning Node,
-        "Retention by disk cannot free a disk, so producers will be refused when it is full.",
-        "The node's log names the cause. Remove snapshots and other files, repair the object \
-         store, start the brokers that are down, or enlarge the disk.";
-    ReplicaShortened "replica-shortened" Warning Node,
-        "Replicas have deleted their oldest records for lack of room, so those have fewer copies.",
-        "Free or enlarge the disk, or use `millrace partition move`. If such a replica leads, \
-         start the others, or give up the records with `millrace topic trim`.";
-    MoveAwaitsRoom "move-awaits-room" Warning Node,
-        "A move waits, because the new replica would displace records on its disk or fill it.",
-        "Free or enlarge the disk, or run `millrace partition cancel TOPIC:P`.";
-    StrayDirectories "stray-directories" Warning Node,
-        "Directories of former replicas occupy disk space.",
-        "The node's log says why each was kept. Delete the *-stray directories in its log \
-         directories unless you need their records.";
-    ClockSkewed "clock-skewed" Warning Node,
-        "A node's clock is wrong or has jumped.",
-        "Check the time synchronization of its host.";
     DiskStalled "disk-stalled" Error Node,
         "A disk does not complete writes, so its node has given up its leaderships.",
         "The node's log names the directory. Check the device, and whether its file system is \
@@ -285,6 +268,24 @@ checks! {
         "Some checks could not run.",
         "Fix the other problems first. A large cluster may need a higher --timeout, and a \
          secured one a user with more permissions.";
+    RetentionBlocked "retention-blocked" Warning Node,
+        "Retention by disk cannot free a disk, so producers will be refused when it is full.",
+        "The node's log names the cause. Remove snapshots and other files, repair the object \
+         store, start the brokers that are down, or enlarge the disk.";
+    ReplicaShortened "replica-shortened" Warning Node,
+        "Replicas have deleted their oldest records for lack of room, so those have fewer copies.",
+        "Free or enlarge the disk, or use `millrace partition move`. If such a replica leads, \
+         start the others, or give up the records with `millrace topic trim`.";
+    MoveAwaitsRoom "move-awaits-room" Warning Node,
+        "A move waits, because the new replica would displace records on its disk or fill it.",
+        "Free or enlarge the disk, or run `millrace partition cancel TOPIC:P`.";
+    StrayDirectories "stray-directories" Warning Node,
+        "Directories of former replicas occupy disk space.",
+        "The node's log says why each was kept. Delete the *-stray directories in its log \
+         directories unless you need their records.";
+    ClockSkewed "clock-skewed" Warning Node,
+        "A node's clock is wrong or has jumped.",
+        "Check the time synchronization of its host.";
     ProducerChurn "producer-churn" Warning Node,
         "A client keeps creating producers. Each takes memory in every partition that it writes \
          to, until producer.id.expiration.ms has passed.",

@@ -82,8 +82,10 @@ fn predicted_sizes_are_within_a_fifth_of_the_stored_sizes() {
         ("plain", 4, "-c compression.type=producer"),
         ("lz4", 4, "-c compression.type=lz4"),
         ("zstd", 4, "-c compression.type=zstd"),
+        ("gzip", 4, "-c compression.type=gzip"),
         ("merge-lz4", 4, "--preset logs -c compression.type=lz4"),
         ("merge-zstd", 4, "--preset logs"),
+        ("merge-gzip", 4, "--preset logs -c compression.type=gzip"),
         ("fewer-partitions", 1, "--preset logs"),
     ];
     let broker = start();
@@ -108,6 +110,7 @@ fn predicted_sizes_are_within_a_fifth_of_the_stored_sizes() {
 
     let analysis = broker.query("topic analyze plain --duration 0");
     assert_eq!(analysis["recommended"], "merge-zstd");
+    assert!(analysis["notes"][0].as_str().unwrap().contains("read only gzip"));
     for (name, partitions, _) in &topics[1..] {
         let change = change(&analysis, name);
         let predicted = change["stored_bytes_per_record"].as_f64().unwrap();
@@ -154,7 +157,7 @@ fn analysis_shows_skew_and_offers_no_merging_of_idempotent_batches() {
     assert_eq!(column(&analysis["partitions"], "records"), json!([0, 60, 20, 0]));
     assert_eq!(analysis["skew"], json!(3.0));
     assert_eq!(analysis["codec_percent"], json!({ "none": 100.0 }));
-    assert_eq!(column(&analysis["changes"], "change"), json!(["lz4", "zstd"]));
+    assert_eq!(column(&analysis["changes"], "change"), json!(["lz4", "zstd", "gzip"]));
 
     let printed = broker.ok(&["topic", "analyze", "t", "--duration=0"], b"");
     assert!(printed.contains("Idempotent producers wrote 100%"), "{printed}");

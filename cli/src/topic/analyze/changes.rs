@@ -14,15 +14,17 @@ use crate::output;
 use crate::topic::preset::{COMPRESSION_TYPE, LOGS_MERGE_MS, MERGE_MS};
 use crate::topic::replication;
 
+const GZIP_LEVEL: &str = "compression.gzip.level";
 const ZSTD_LEVEL: &str = "compression.zstd.level";
-/// Some consumers cannot read zstd, so lz4 is predicted too.
-const CODECS: [Codec; 2] = [Codec::Lz4, Codec::Zstd];
+/// The codecs in the order of their CPU cost. Some clients read only gzip.
+const CODECS: [Codec; 3] = [Codec::Lz4, Codec::Zstd, Codec::Gzip];
 /// Fewer partitions gain little once each receives this much in a merge window.
 const WINDOW_BYTES: f64 = 65_536.0;
 
 /// The topic's present settings.
 pub(super) struct Settings {
     replicas: usize,
+    gzip_level: Level,
     zstd_level: Level,
     merge_ms: u32,
     /// Whether the broker is known to lack merging.
@@ -35,7 +37,7 @@ impl Settings {
         topic: &MetadataResponseTopic,
     ) -> Result<Self, CliError> {
         let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
-        let keys = [COMPRESSION_TYPE, ZSTD_LEVEL, MERGE_MS].map(str::to_owned).to_vec();
+        let keys = [COMPRESSION_TYPE, GZIP_LEVEL, ZSTD_LEVEL, MERGE_MS].map(str::to_owned).to_vec();
         let entries = match config::describe(cluster, &resource, Some(keys)) {
             Err(error) if error.code == Some(ErrorCode::TopicAuthorizationFailed) => {
                 output::warn(&format!("default settings are assumed: {}", error.message()));
@@ -47,6 +49,10 @@ impl Settings {
         let value = |name: &str| entries.iter().find(|entry| entry.name == name)?.value.as_deref();
         Ok(Self {
             replicas: replication(topic),
+            // The value -1 selects the codec's default.
+            gzip_level: value(GZIP_LEVEL)
+                .and_then(|level| level.parse().ok())
+                .filter(|level| *level > 0),
             zstd_level: value(ZSTD_LEVEL).and_then(|level| level.parse().ok()),
             merge_ms: value(MERGE_MS).and_then(|ms| ms.parse().ok()).unwrap_or(0),
             lacks_merging: !entries.is_empty() && value(MERGE_MS).is_none(),
@@ -117,13 +123,13 @@ fn fewer_partitions(sample: &Sample, merge_ms: u32) -> Option<usize> {
 
 impl Layout {
     fn stored_bytes(self, sample: &Sample, settings: &Settings) -> Result<f64, CliError> {
+        let level =
+            if self.codec == Codec::Gzip { settings.gzip_level } else { settings.zstd_level };
+
         let mut bytes = 0.0;
         for partition in &sample.partitions {
-            let mut leader = Leader {
-                codec: self.codec,
-                level: settings.zstd_level,
-                window_ms: self.merge_ms.unwrap_or(0).into(),
-            };
+            let mut leader =
+                Leader { codec: self.codec, level, window_ms: self.merge_ms.unwrap_or(0).into() };
             if let Some(count) = self.partitions {
                 // A partition with n times the traffic collects what this one does in n windows.
                 leader.window_ms /= sample.share(partition.index) * count as f64;

@@ -159,8 +159,12 @@ impl Report<'_> {
     fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if let Some(Change { layout, .. }) = self.recommended() {
-            if layout.codec == Codec::Zstd {
-                notes.push("Check first that all consumers can read zstd.".to_owned());
+            if layout.codec != Codec::Gzip {
+                notes.push(format!(
+                    "Check first that all consumers can read {}. Without a further package, \
+                     KafkaJS and kafka-python read only gzip.",
+                    layout.codec.name()
+                ));
             }
             if let Some(ms) = layout.merge_ms {
                 notes.push(format!(

@@ -55,6 +55,21 @@ enum Submitted {
     WriteAt(FileRef, u64, Bytes),
     Sync(FileRef),
     Offload(Work),
+    Open(PathBuf, OpenMode),
+    ReadBackground(FileRef, u64, u32),
+    WriteBackground(FileRef, u64, Bytes),
+    ComputeBackground(Work),
+    DropCache(FileRef, u64, u64),
+}
+
+/// Selects the threads that run an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Priority {
+    /// A client waits for the operation.
+    Foreground,
+    /// The operation uses idle time. See [`Op::ReadBackground`].
+    Background,
 }
 
 /// An [`Op`] without its token and message type.
@@ -251,6 +266,29 @@ impl<T> fmt::Debug for Tasks<T> {
     }
 }
 
+impl Submitted {
+    /// Returns the operation, or the request that describes it.
+    fn into_op<M>(self, token: Token) -> Result<Op<M>, Request> {
+        Ok(match self {
+            Self::Request(request) => return Err(request),
+            Self::WriteAt(file, position, bytes) => {
+                Op::Write { token, file, position, chunks: vec![bytes] }
+            }
+            Self::WriteBackground(file, position, bytes) => {
+                Op::WriteBackground { token, file, position, chunks: vec![bytes] }
+            }
+            Self::ReadBackground(file, position, length) => {
+                Op::ReadBackground { token, file, position, length }
+            }
+            Self::Open(path, mode) => Op::Open { token, path, mode },
+            Self::Sync(file) => Op::Sync { token, file },
+            Self::Offload(work) => Op::ComputeOffloaded { token, work },
+            Self::ComputeBackground(work) => Op::Compute { token, work },
+            Self::DropCache(file, position, length) => Op::DropCache { file, position, length },
+        })
+    }
+}
+
 impl Shared {
     /// Stores a reply, and returns the task that waits for it, if any still does.
     fn fill(&mut self, seq: u32, reply: Reply) -> Option<TaskId> {
@@ -263,20 +301,12 @@ impl Shared {
     fn flush<M>(&mut self, owner: u32, ops: &mut Vec<Op<M>>) {
         for (seq, submitted) in self.submitted.drain(..) {
             let token = Token { owner, seq };
-            let request = match submitted {
-                Submitted::Request(request) => request,
-                Submitted::WriteAt(file, position, bytes) => {
-                    ops.push(Op::Write { token, file, position, chunks: vec![bytes] });
+            let request = match submitted.into_op(token) {
+                Ok(op) => {
+                    ops.push(op);
                     continue;
                 }
-                Submitted::Sync(file) => {
-                    ops.push(Op::Sync { token, file });
-                    continue;
-                }
-                Submitted::Offload(work) => {
-                    ops.push(Op::ComputeOffloaded { token, work });
-                    continue;
-                }
+                Err(request) => request,
             };
 
             ops.push(match request {
@@ -420,13 +450,68 @@ impl Io {
 
     /// Writes at a position of a file, without an fsync.
     pub fn write_at(&self, file: &FileRef, position: u64, content: Bytes) -> Pending<()> {
-        let operation = self.enqueue(Submitted::WriteAt(file.clone(), position, content));
-        Pending { operation, extract: drop }
+        self.write_with(Priority::Foreground, file, position, content)
     }
 
     /// Makes the data of a file durable.
     pub fn sync(&self, file: &FileRef) -> Pending<()> {
         Pending { operation: self.enqueue(Submitted::Sync(file.clone())), extract: drop }
+    }
+
+    /// Opens a file in any mode, and returns it with its length.
+    pub fn open_as(&self, path: PathBuf, mode: OpenMode) -> Pending<(FileRef, u64)> {
+        Pending { operation: self.enqueue(Submitted::Open(path, mode)), extract: Value::into_file }
+    }
+
+    /// Like [`Self::read`], with a priority.
+    pub fn read_with(
+        &self,
+        priority: Priority,
+        file: &FileRef,
+        position: u64,
+        length: u32,
+    ) -> Pending<Bytes> {
+        let file = file.clone();
+        let operation = match priority {
+            Priority::Foreground => self.submit(Request::Read { file, position, length }),
+            Priority::Background => self.enqueue(Submitted::ReadBackground(file, position, length)),
+        };
+        Pending { operation, extract: Value::into_bytes }
+    }
+
+    /// Like [`Self::write_at`], with a priority.
+    pub fn write_with(
+        &self,
+        priority: Priority,
+        file: &FileRef,
+        position: u64,
+        content: Bytes,
+    ) -> Pending<()> {
+        let write = match priority {
+            Priority::Foreground => Submitted::WriteAt,
+            Priority::Background => Submitted::WriteBackground,
+        };
+        Pending { operation: self.enqueue(write(file.clone(), position, content)), extract: drop }
+    }
+
+    /// Runs a function on another thread.
+    pub fn compute_with<I: Send + 'static, O: Send + 'static>(
+        &self,
+        priority: Priority,
+        input: I,
+        run: fn(I) -> O,
+    ) -> Pending<O> {
+        let work = Work::new(input, run);
+        let operation = match priority {
+            Priority::Foreground => self.enqueue(Submitted::Offload(work)),
+            Priority::Background => self.enqueue(Submitted::ComputeBackground(work)),
+        };
+        Pending { operation, extract: Value::into_output }
+    }
+
+    /// Evicts a range of a file from the page cache.
+    pub fn drop_cache(&self, file: &FileRef, position: u64, length: u64) {
+        self.enqueue(Submitted::DropCache(file.clone(), position, length));
     }
 
     /// Runs a function with [`Op::ComputeOffloaded`].
@@ -435,8 +520,7 @@ impl Io {
         input: I,
         run: fn(I) -> O,
     ) -> Pending<O> {
-        let operation = self.enqueue(Submitted::Offload(Work::new(input, run)));
-        Pending { operation, extract: Value::into_output }
+        self.compute_with(Priority::Foreground, input, run)
     }
 
     /// Creates or replaces a file atomically and durably.

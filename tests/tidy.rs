@@ -28,10 +28,12 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("io", &[]),
     ("net/wire", &[]),
     ("engine", &["millrace-io", "millrace-wire"]),
+    ("engine/blocks", &["millrace-engine", "millrace-io"]),
     ("engine/store", &["millrace-io", "millrace-properties", "millrace-tls"]),
     (
         "tier",
         &[
+            "millrace-blocks",
             "millrace-coordinator",
             "millrace-engine",
             "millrace-io",
@@ -48,6 +50,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-authorizer",
             "millrace-balance",
+            "millrace-blocks",
             "millrace-checks",
             "millrace-client",
             "millrace-engine",
@@ -135,6 +138,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-authorizer",
             "millrace-balance",
+            "millrace-blocks",
             "millrace-checks",
             "millrace-client",
             "millrace-coordinator",

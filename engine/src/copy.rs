@@ -277,7 +277,8 @@ impl DirectoryCopy {
         let copied = self.files.get(&entry.name).unwrap_or(&Copied { bytes: 0, modified_ms: None });
         let mut position = 0;
         let mut end = entry.length;
-        let mut is_sealed = false;
+        // The name of a compressed segment has this suffix too, but does not parse.
+        let mut is_sealed = entry.name.ends_with(LOG_SUFFIX) && !self.is_last;
         let mut is_current = copied.bytes == end && copied.modified_ms == Some(entry.modified_ms);
 
         if let Some((base, LOG_SUFFIX)) = parse_file_name(&entry.name) {
@@ -352,6 +353,7 @@ impl DirectoryCopy {
             let current =
                 self.queue.front().filter(|task| task.name == name).map(|task| task.position);
             let copied = current.or_else(|| self.files.get(&name).map(|file| file.bytes));
+            let copied = copied.or_else(|| self.has_compressed(&name).then_some(segment.bytes));
             let copied = copied.unwrap_or(0).min(segment.bytes);
 
             let offsets = log.segment_end(index).0.abs_diff(segment.base_offset.0);
@@ -359,6 +361,13 @@ impl DirectoryCopy {
             lag += offsets.saturating_mul(segment.bytes - copied).div_ceil(segment.bytes.max(1));
         }
         (bytes, lag)
+    }
+
+    /// Returns whether the copy has a compressed file in place of the segment with this name.
+    fn has_compressed(&self, name: &str) -> bool {
+        let prefix = name.replace(LOG_SUFFIX, "-");
+        let next = self.files.range(prefix.clone()..).next();
+        next.is_some_and(|(name, copied)| name.starts_with(&prefix) && copied.bytes > 0)
     }
 }
 

@@ -25,6 +25,10 @@ pub const META_PROPERTIES_FILE: &str = "meta.properties";
 /// The marker in a log directory that exists from a clean shutdown until the next startup.
 pub const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 
+/// The version in the `meta.properties` of a log directory that may have compressed segments. Kafka
+/// and earlier releases would take those for missing, and refuse the directory because of it.
+pub const COMPRESSED_VERSION: &str = "1-compressed-segments";
+
 /// The error for a `meta.properties` file of version 0.
 const ZOOKEEPER_VERSION: &str = "version 0 belongs to an Apache Kafka cluster that keeps its metadata \
     in ZooKeeper; migrate it to KRaft first, for example with Apache Kafka 3.9, and start again";
@@ -113,7 +117,7 @@ pub fn read_meta_properties(bytes: &[u8]) -> Result<MetaProperties, TextError> {
     }
 
     match version {
-        Some((_, version)) if version == "1" => {}
+        Some((_, version)) if version == "1" || version == COMPRESSED_VERSION => {}
         Some((line, version)) => {
             let reason = if version == "0" { ZOOKEEPER_VERSION } else { "the version is not 1" };
             return Err(TextError { line, reason });

@@ -1,8 +1,9 @@
-//! Describes the written parts of segments to the scrub.
+//! Describes the written parts of segments to the scrub and to segment compression.
 
 use crate::Offset;
-use crate::log::Log;
+use crate::log::{Log, MoveState};
 use crate::scrub::SegmentExtent;
+use crate::segment::LazyFile;
 
 impl Log {
     /// Returns the written part of the first segment that ends after `offset`.
@@ -30,6 +31,38 @@ impl Log {
             let earlier = SegmentExtent { end: extent.end, bytes: extent.bytes, ..current };
             extent == if current.is_active { earlier } else { current }
         })
+    }
+
+    /// Returns the time of the last write to a segment, if another file with the same bytes may take
+    /// the place of its own. It must be sealed, durable and below the high watermark.
+    pub fn settled_since_ms(&self, extent: SegmentExtent) -> Option<i64> {
+        let segment = self.segments.find(extent.base)?;
+        let is_settled = !extent.is_active
+            && self.has_extent(extent)
+            && extent.end <= self.offsets.high_watermark()
+            && !segment.is_unsynced()
+            && self.move_state == MoveState::No
+            && self.compaction.is_none();
+        is_settled.then_some(segment.touched_ms)
+    }
+
+    /// Closes the replaced file of a settled segment, which frees its disk space.
+    pub fn close_replaced_file(&mut self, extent: SegmentExtent) {
+        if self.settled_since_ms(extent).is_some()
+            && let Some(segment) = self.segments.find_mut(extent.base)
+            && segment.file.get().is_some()
+            && !segment.is_busy()
+        {
+            segment.file = LazyFile::Closed;
+        }
+    }
+
+    /// Returns the length of the sealed segments that end after `offset`.
+    pub fn sealed_bytes_from(&self, offset: Offset) -> u64 {
+        if !self.is_running() {
+            return 0;
+        }
+        self.segments.bytes_from(self.segments.index_of(offset)) - self.segments.active().bytes
     }
 
     /// Whether `offset` is below the active segment.

@@ -1,0 +1,145 @@
+//! The sequences that change which file holds a segment.
+//!
+//! The new file is durable before the old one is removed, and that removal is durable before
+//! anything else changes the segment. After a crash, two files of one segment therefore agree.
+
+use std::path::{Path, PathBuf};
+
+use millrace_engine::segment::file_name;
+use millrace_io::task::{Io, Priority, Request};
+use millrace_io::{FileRef, IoError, IoErrorKind};
+
+use crate::CompressedName;
+use crate::file::StoredFile;
+use crate::name::{COMPRESSING_SUFFIX, RESTORING_SUFFIX};
+
+/// The pause before a directory is synced again, after descriptors have run out.
+const RETRY_MS: u64 = 100;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ChangeError {
+    /// The segment is as it was.
+    Unchanged(IoError),
+    /// The segment may have two files, so it must not change before the next startup.
+    Undecided(IoError),
+}
+
+impl ChangeError {
+    /// Classifies the error of a rename or a removal, which a failing device may still have made.
+    fn of_first_step(error: IoError) -> Self {
+        if error.kind == IoErrorKind::Device {
+            Self::Undecided(error)
+        } else {
+            Self::Unchanged(error)
+        }
+    }
+}
+
+/// Makes the directory entries next to `path` durable.
+async fn sync_parent(io: &Io, path: &Path) -> Result<(), IoError> {
+    loop {
+        match io.sync_dir(path.parent().unwrap_or(path).to_owned()).await {
+            Err(error) if error.kind == IoErrorKind::Exhausted => {
+                io.submit(Request::Sleep(RETRY_MS)).await?;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Removes a file whose replacement has just been named or found.
+pub(crate) async fn remove_replaced(io: &Io, path: PathBuf) -> Result<(), IoError> {
+    sync_parent(io, &path).await?;
+    io.remove(path.clone()).await?;
+    sync_parent(io, &path).await
+}
+
+/// Gives a synced temporary file the name `new`, and removes `old`.
+async fn swap(io: &Io, temporary: PathBuf, new: PathBuf, old: PathBuf) -> Result<(), ChangeError> {
+    if let Err(error) = io.rename(temporary.clone(), new).await {
+        // If this fails too, the next startup removes the file.
+        let _ = io.remove(temporary).await;
+        return Err(ChangeError::of_first_step(error));
+    }
+    remove_replaced(io, old).await.map_err(ChangeError::Undecided)
+}
+
+/// Replaces a `.log` file by the output of its compression.
+pub(crate) async fn replace(
+    io: &Io,
+    segment: &Path,
+    name: CompressedName,
+) -> Result<(), ChangeError> {
+    let temporary = segment.with_file_name(file_name(name.base, COMPRESSING_SUFFIX));
+    swap(io, temporary, segment.with_file_name(name.to_string()), segment.to_owned()).await
+}
+
+/// Removes a compressed file, or renames it to `deleted`.
+pub(crate) async fn delete(
+    io: &Io,
+    segment: &Path,
+    name: CompressedName,
+    deleted: Option<PathBuf>,
+) -> Result<(), ChangeError> {
+    let path = segment.with_file_name(name.to_string());
+    let deletion = match deleted {
+        Some(deleted) => io.rename(path, deleted),
+        None => io.remove(path),
+    };
+
+    deletion.await.map_err(ChangeError::of_first_step)?;
+    sync_parent(io, segment).await.map_err(ChangeError::Undecided)
+}
+
+/// Replaces a compressed file by a `.log` file of at most `bytes_max`, and returns that.
+pub(crate) async fn restore(
+    io: &Io,
+    segment: &Path,
+    name: CompressedName,
+    bytes_max: u64,
+) -> Result<FileRef, ChangeError> {
+    let source = StoredFile::open(io, segment, name).await.map_err(ChangeError::Unchanged)?;
+    let temporary = segment.with_file_name(file_name(name.base, RESTORING_SUFFIX));
+    let target = io.create(temporary.clone()).await.map_err(ChangeError::Unchanged)?;
+
+    if let Err(error) = decompress(io, &source, &target, bytes_max).await {
+        let _ = io.remove(temporary).await;
+        return Err(ChangeError::Unchanged(error));
+    }
+    swap(io, temporary, segment.to_owned(), segment.with_file_name(name.to_string())).await?;
+    Ok(target)
+}
+
+async fn decompress(
+    io: &Io,
+    source: &StoredFile,
+    target: &FileRef,
+    bytes_max: u64,
+) -> Result<(), IoError> {
+    io.truncate(target, 0).await?;
+    for entry in source.table.entries().iter().filter(|entry| entry.original_position < bytes_max) {
+        let mut block = source.load(io, *entry, Priority::Foreground).await?;
+        block.truncate(usize::try_from(bytes_max - entry.original_position).unwrap_or(usize::MAX));
+        io.write_at(target, entry.original_position, block).await?;
+    }
+    io.sync(target).await
+}
+
+/// Returns whether a segment already has these bytes at `position`.
+pub(crate) async fn contains(
+    io: &Io,
+    file: &StoredFile,
+    mut position: u64,
+    mut bytes: &[u8],
+) -> Result<bool, IoError> {
+    while !bytes.is_empty() {
+        let Some(entry) = file.table.find(position) else { return Ok(false) };
+        let block = file.load(io, entry, Priority::Foreground).await?;
+
+        let present = &block[entry.range_of(&(position..position + bytes.len() as u64))];
+        let Some(rest) = bytes.strip_prefix(present) else { return Ok(false) };
+        bytes = rest;
+        position = entry.original_end();
+    }
+    Ok(true)
+}

@@ -1,0 +1,117 @@
+//! An open compressed segment, which components hold like any other file.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use millrace_io::task::{Io, Priority};
+use millrace_io::{FileRef, IoError};
+
+use crate::block::{self, Header};
+use crate::table::{Entry, Table};
+use crate::{BlockCache, CompressedName};
+
+/// The driver's handle of a compressed file, with its table.
+#[derive(Debug)]
+pub(crate) struct StoredFile {
+    pub(crate) file: FileRef,
+    pub(crate) table: Table,
+}
+
+impl StoredFile {
+    /// Opens the compressed form of the segment whose `.log` file had the path `segment`.
+    pub(crate) async fn open(
+        io: &Io,
+        segment: &Path,
+        name: CompressedName,
+    ) -> Result<Self, IoError> {
+        let (file, length) = io.open(segment.with_file_name(name.to_string())).await?;
+        let original_bytes = name.original_bytes;
+
+        let tail_bytes = Table::bytes_max(original_bytes);
+        let tail = io.read(&file, length.saturating_sub(tail_bytes.into()), tail_bytes).await;
+        if let Some(table) = tail.ok().and_then(|tail| Table::parse(&tail, original_bytes)) {
+            return Ok(Self { file, table });
+        }
+
+        let mut table = Table::default();
+        while table.original_bytes() < u64::from(original_bytes) {
+            let position = table.stored_bytes();
+            let header = io.read_with(Priority::Background, &file, position, Header::BYTES).await?;
+            if !table.try_push(&header, original_bytes) {
+                table.fill_missing(original_bytes);
+            }
+        }
+        Ok(Self { file, table })
+    }
+
+    /// Returns the original bytes of a block, or its placeholder if it is corrupt.
+    pub(crate) async fn load(
+        &self,
+        io: &Io,
+        entry: Entry,
+        priority: Priority,
+    ) -> Result<Bytes, IoError> {
+        let decode = |(header, stored): (Header, Bytes)| block::decode(header, &stored);
+
+        // Some kernels end a foreground read early, so a blocking read confirms the corruption.
+        for read_priority in [priority, Priority::Background] {
+            let length = entry.header.stored_bytes();
+            let stored =
+                io.read_with(read_priority, &self.file, entry.stored_position, length).await?;
+            if let Ok(original) = io.compute_with(priority, (entry.header, stored), decode).await? {
+                return Ok(original.into());
+            }
+        }
+        Ok(block::placeholder(entry.header).into())
+    }
+
+    /// Returns the position and length of the blocks that hold a range of the original file.
+    pub(crate) fn stored_range(&self, position: u64, length: u64) -> Option<(u64, u64)> {
+        let start = self.table.find(position)?.stored_position;
+        let last = self.table.find(position.saturating_add(length.checked_sub(1)?));
+        let end = last.map_or(self.table.stored_bytes(), |last| last.stored_end());
+        Some((start, end - start))
+    }
+}
+
+/// The content of a [`FileRef`] that no driver may see.
+#[derive(Debug)]
+pub(crate) struct CompressedFile {
+    /// The path that the segment's `.log` file had.
+    pub(crate) segment: PathBuf,
+    pub(crate) name: CompressedName,
+    pub(crate) stored: StoredFile,
+    /// The restored `.log` file, to which all operations go once it exists.
+    pub(crate) restored: OnceLock<FileRef>,
+    pub(crate) cache: Arc<BlockCache>,
+}
+
+impl CompressedFile {
+    #[inline]
+    pub(crate) fn of(file: &FileRef) -> Option<&Arc<Self>> {
+        file.handle()
+    }
+
+    /// Replaces the handle of a restored segment. Returns the segment if it is still compressed.
+    pub(crate) fn resolve(file: &mut FileRef) -> Option<Arc<Self>> {
+        let compressed = Arc::clone(Self::of(file)?);
+        let Some(restored) = compressed.restored.get() else { return Some(compressed) };
+        *file = restored.clone();
+        None
+    }
+
+    pub(crate) const fn id(&self) -> u64 {
+        self.stored.file.id()
+    }
+
+    pub(crate) fn log_dir(&self) -> &Path {
+        self.segment.ancestors().nth(2).unwrap_or(&self.segment)
+    }
+}
+
+impl Drop for CompressedFile {
+    fn drop(&mut self) {
+        self.cache.remove_file(self.id());
+    }
+}

@@ -1,0 +1,201 @@
+//! Applies the results of lookups and changes.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use millrace_engine::segment::DELETED_SUFFIX;
+use millrace_io::{Completion, DirEntry, FileRef, IoError, IoErrorKind, Op, Token};
+
+use super::{Event, SegmentFiles};
+use crate::changes::{self, ChangeError};
+use crate::compress::Compressed;
+use crate::file::{CompressedFile, StoredFile};
+use crate::readers::Load;
+use crate::{CompressedName, listing};
+
+/// The result of a task. Each path is that of a segment's `.log` file.
+pub(super) enum Outcome<M> {
+    Loaded(Load, Result<Bytes, IoError>),
+    Listed(Token, Result<Vec<DirEntry>, IoError>),
+    Opened(Token, PathBuf, CompressedName, Result<StoredFile, IoError>),
+    OpenedOriginal(Token, PathBuf, Result<(FileRef, u64), IoError>),
+    Replaced(PathBuf, Compressed, Result<(), ChangeError>),
+    Deleted(Op<M>, PathBuf, Result<(), ChangeError>),
+    /// There is no file if the operation would have changed nothing.
+    Restored(Op<M>, PathBuf, CompressedName, Result<Option<FileRef>, ChangeError>),
+}
+
+impl<M: Send + 'static> SegmentFiles<M> {
+    pub(super) fn on_outcome(&mut self, outcome: Outcome<M>) {
+        match outcome {
+            Outcome::Loaded(load, result) => {
+                self.readers.on_loaded(&load, result, &mut self.output);
+            }
+            Outcome::Listed(token, result) => {
+                self.end_lookup(token, Completion::Listed { token, result });
+            }
+            Outcome::Opened(token, segment, name, result) => {
+                let length = name.original_bytes.into();
+                let result = result.map(|stored| (self.new_handle(segment, name, stored), length));
+                self.end_lookup(token, Completion::Opened { token, result });
+            }
+            Outcome::OpenedOriginal(token, segment, result) => {
+                if result.is_ok()
+                    && let Some(name) = self.catalog.find(&segment)
+                {
+                    self.on_restored(&segment, name);
+                }
+                self.end_lookup(token, Completion::Opened { token, result });
+            }
+            Outcome::Replaced(segment, compressed, result) => {
+                let result = self.end_change(&segment, result);
+                if result.is_ok() {
+                    self.catalog.insert(dir_of(&segment), compressed.name, compressed.stored_bytes);
+                }
+                self.events.push_back(Event::Replaced(result));
+                self.release_held();
+            }
+            Outcome::Deleted(op, segment, result) => {
+                let result = self.end_change(&segment, result);
+                if result.err().is_none_or(|error| error.kind == IoErrorKind::NotFound) {
+                    self.catalog.remove(&segment);
+                }
+
+                // The operator may have put the `.log` file back, which must go too.
+                match result {
+                    Ok(()) if deleted_name(&op).is_none() => self.dispatch(op),
+                    Err(error) if error.kind == IoErrorKind::NotFound => self.dispatch(op),
+                    Ok(()) | Err(_) => self.complete(op, result),
+                }
+                self.release_held();
+            }
+            Outcome::Restored(op, segment, name, result) => {
+                match self.end_change(&segment, result) {
+                    Ok(Some(file)) => {
+                        self.redirect_handles(&segment, name, &file);
+                        self.on_restored(&segment, name);
+                        self.dispatch(op);
+                    }
+                    result => self.complete(op, result.map(drop)),
+                }
+                self.release_held();
+            }
+        }
+    }
+
+    /// Translates a log's listing. If it has lengths, the catalog adopts it.
+    pub(super) fn on_listed(&mut self, token: Token, mut result: Result<Vec<DirEntry>, IoError>) {
+        let hidden = result.as_mut().map(listing::translate).unwrap_or_default();
+        let lookup = &self.lookups[&token];
+        let has_failed = result.as_ref().is_err_and(|error| error.kind != IoErrorKind::NotFound);
+        if has_failed || !lookup.has_lengths {
+            return self.end_lookup(token, Completion::Listed { token, result });
+        }
+
+        let dir = lookup.path.clone();
+        self.catalog.remove_directory(&dir);
+        for (name, stored_bytes) in hidden.compressed {
+            self.catalog.insert(&dir, name, stored_bytes);
+        }
+
+        self.tasks.spawn(async move |io| {
+            for name in hidden.obsolete {
+                if let Err(error) = changes::remove_replaced(&io, dir.join(name)).await {
+                    return Outcome::Listed(token, Err(error));
+                }
+            }
+            Outcome::Listed(token, result)
+        });
+    }
+
+    pub(super) fn end_lookup(&mut self, token: Token, completion: Completion<M>) {
+        self.lookups.remove(&token);
+        self.output.completions.push_back(completion);
+        self.release_held();
+    }
+
+    fn end_change<T>(
+        &mut self,
+        segment: &Path,
+        result: Result<T, ChangeError>,
+    ) -> Result<T, IoError> {
+        self.changing.retain(|other| other != segment);
+        result.map_err(|error| match error {
+            ChangeError::Unchanged(error) => error,
+            ChangeError::Undecided(error) => {
+                self.events.push_back(Event::Undecided { dir: dir_of(segment).to_owned(), error });
+                IoError { kind: IoErrorKind::Device, ..error }
+            }
+        })
+    }
+
+    fn release_held(&mut self) {
+        for op in std::mem::take(&mut self.held) {
+            self.dispatch(op);
+        }
+    }
+
+    fn new_handle(
+        &mut self,
+        segment: PathBuf,
+        name: CompressedName,
+        stored: StoredFile,
+    ) -> FileRef {
+        let cache = Arc::clone(&self.cache);
+        let file =
+            Arc::new(CompressedFile { segment, name, stored, restored: OnceLock::new(), cache });
+
+        if self.open_files.len() == self.open_files.capacity() {
+            self.open_files.retain(|file| file.strong_count() > 0);
+        }
+        self.open_files.push(Arc::downgrade(&file));
+        FileRef::new(file.id(), Arc::new(file))
+    }
+
+    /// Makes all handles of a segment see the changes to its restored file.
+    fn redirect_handles(&self, segment: &Path, name: CompressedName, restored: &FileRef) {
+        for file in self.open_files.iter().filter_map(Weak::upgrade) {
+            if file.name == name && file.segment == segment {
+                file.restored.get_or_init(|| restored.clone());
+            }
+        }
+    }
+
+    fn on_restored(&mut self, segment: &Path, name: CompressedName) {
+        self.catalog.remove(segment);
+        self.events.push_back(Event::Restored { dir: dir_of(segment).to_owned(), base: name.base });
+    }
+}
+
+fn dir_of(segment: &Path) -> &Path {
+    segment.parent().expect("a segment is in a directory")
+}
+
+/// Returns the destination of an operation that renames a file to `.deleted`.
+pub(super) fn deleted_name<M>(op: &Op<M>) -> Option<&PathBuf> {
+    let Op::Rename { to, .. } = op else { return None };
+    to.to_string_lossy().ends_with(DELETED_SUFFIX).then_some(to)
+}
+
+/// Returns the completion of an operation that has failed, or that returns no value.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other operation ends in this layer")]
+pub(super) fn completion_of<M>(op: Op<M>, result: Result<(), IoError>) -> Completion<M> {
+    match op {
+        Op::Write { token, chunks, .. }
+        | Op::WriteBulk { token, chunks, .. }
+        | Op::WriteBackground { token, chunks, .. } => Completion::Wrote { token, chunks, result },
+        Op::ReadWhole { token, .. } => {
+            Completion::Read { token, result: result.map(|()| Bytes::new()) }
+        }
+        Op::Sync { token, .. }
+        | Op::Prefetch { token, .. }
+        | Op::Allocate { token, .. }
+        | Op::Truncate { token, .. }
+        | Op::WriteWhole { token, .. }
+        | Op::Rename { token, .. }
+        | Op::Remove { token, .. }
+        | Op::Touch { token, .. } => Completion::Done { token, result },
+        _ => unreachable!("the operation does not apply to a segment"),
+    }
+}

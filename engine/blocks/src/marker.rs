@@ -1,0 +1,40 @@
+//! Marks a log directory, so that programs that do not know compressed segments refuse it.
+
+use std::path::PathBuf;
+
+use millrace_engine::TextError;
+use millrace_engine::partition_metadata::{
+    COMPRESSED_VERSION, META_PROPERTIES_FILE, read_meta_properties, write_meta_properties,
+};
+use millrace_io::IoError;
+use millrace_io::task::Io;
+
+const PROPERTIES_BYTES_MAX: u32 = 1 << 20;
+
+/// Why a log directory cannot be marked.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MarkError {
+    /// The file cannot be read or replaced.
+    #[error("{META_PROPERTIES_FILE}: {0}")]
+    Io(#[from] IoError),
+    /// The file has become invalid since startup.
+    #[error("{META_PROPERTIES_FILE}: {0}")]
+    Invalid(#[from] TextError),
+}
+
+/// Durably sets the version in `meta.properties`. Returns whether it had another one.
+pub async fn mark(io: &Io, log_dir: PathBuf) -> Result<bool, MarkError> {
+    let path = log_dir.join(META_PROPERTIES_FILE);
+    let content = io.read_whole(path.clone(), PROPERTIES_BYTES_MAX).await?;
+    let unmarked = write_meta_properties(&read_meta_properties(&content)?);
+    let marked = unmarked.replacen("version=1", &format!("version={COMPRESSED_VERSION}"), 1);
+
+    if content == marked {
+        // The previous process may have been killed right after its rename.
+        io.sync_dir(log_dir).await?;
+        return Ok(false);
+    }
+    io.write_whole(path, marked.into()).await?;
+    Ok(true)
+}

@@ -42,7 +42,8 @@ use crate::setup::Setup;
 use crate::shard::api::{Api, Delegation, Handler};
 use crate::shard::context::messages::Routing;
 use crate::shard::context::{
-    AdminResponse, Context, FetchMessage, LOG_OWNER_BASE, Message, OwnerResponse, Phase, Recipient,
+    AdminResponse, COMPRESSOR_OWNER, Context, FetchMessage, LOG_OWNER_BASE, Message, OwnerResponse,
+    Phase, Recipient,
 };
 use crate::shard::coordinators::{CoordinatorMessage, Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::{Lifecycle, LifecycleMessage, Supervisor};
@@ -169,9 +170,17 @@ impl Shard {
         }
         self.supervisor().begin_lifecycle();
 
+        if self.cx.segment_files.next_deadline().is_some() {
+            self.drain_segment_files();
+        }
         for completion in completions.drain(..) {
-            self.on_completion(completion);
-            self.deliver_events();
+            if self.cx.segment_files.intercepts(&completion) {
+                self.cx.segment_files.on_completion(completion);
+                self.drain_segment_files();
+            } else {
+                self.on_completion(completion);
+                self.deliver_events();
+            }
         }
         while let Some(deadline) = self.next_timer().filter(|deadline| *deadline <= now.mono) {
             self.on_timer(Some(deadline));
@@ -187,6 +196,7 @@ impl Shard {
 
         self.reads.record(&self.cx.ops[first_op..]);
         self.replicas.limit_open_files(&mut self.cx, first_op);
+        self.cx.segment_files.translate(self.cx.now, &mut self.cx.ops, first_op);
         std::mem::swap(&mut self.cx.ops, ops);
         self.cx.outbox.flush(ops);
 
@@ -199,7 +209,11 @@ impl Shard {
 
     /// The latest time for the next turn.
     pub fn next_deadline(&self) -> Option<Mono> {
-        earliest([self.next_timer(), self.replicas.wal_deadline()])
+        earliest([
+            self.next_timer(),
+            self.replicas.wal_deadline(),
+            self.cx.segment_files.next_deadline(),
+        ])
     }
 
     #[inline]
@@ -231,6 +245,18 @@ impl Shard {
             self.mirrors().on_timer();
         } else {
             self.supervisor().on_timer();
+        }
+    }
+
+    /// Handles the completions and events that the layer of compressed segments has ready.
+    #[cold]
+    fn drain_segment_files(&mut self) {
+        while let Some(completion) = self.cx.segment_files.next_completion(self.cx.now) {
+            self.on_completion(completion);
+            self.deliver_events();
+        }
+        while let Some(event) = self.cx.segment_files.next_event() {
+            self.replicas.on_segment_event(&mut self.cx, event);
         }
     }
 
@@ -287,6 +313,9 @@ impl Shard {
     /// Passes a completion to the owner of its token, which is a component or a partition's log.
     fn on_token_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
         let Some(owner) = TokenOwner::of(token) else {
+            if token.owner == COMPRESSOR_OWNER {
+                return self.replicas.on_compression_completion(&mut self.cx, completion);
+            }
             let slot = token.owner - LOG_OWNER_BASE;
             return self.replicas.on_log_completion(
                 &mut self.cx,

@@ -101,7 +101,7 @@ pub fn is_always_described(key: &ConfigKey) -> bool {
 
 /// Maps each topic setting to the broker setting that supplies its default. Topic settings that are
 /// not listed have none.
-const TOPIC_SYNONYMS: [(&str, &str); 35] = [
+const TOPIC_SYNONYMS: [(&str, &str); 37] = [
     ("cleanup.policy", "log.cleanup.policy"),
     ("compression.gzip.level", "compression.gzip.level"),
     ("compression.lz4.level", "compression.lz4.level"),
@@ -123,6 +123,8 @@ const TOPIC_SYNONYMS: [(&str, &str); 35] = [
     ("millrace.durability", "millrace.durability"),
     ("millrace.merge.ms", "millrace.merge.ms"),
     ("millrace.retention.min.ms", "millrace.retention.min.ms"),
+    ("millrace.segment.compression", "millrace.segment.compression"),
+    ("millrace.segment.compression.lag.ms", "millrace.segment.compression.lag.ms"),
     ("millrace.validation", "millrace.validation"),
     ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio"),
     ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),

@@ -188,6 +188,22 @@ pub(super) fn merge_ms(view: &View<'_>, overrides: Option<&Overrides>) -> u64 {
     Topic { view, overrides }.number(key!("millrace.merge.ms")).unsigned_abs()
 }
 
+/// Resolves a topic's `millrace.segment.compression.lag.ms`, if its segments are to be compressed.
+pub(super) fn compression_lag_ms(view: &View<'_>, overrides: Option<&Overrides>) -> Option<u64> {
+    let topic = Topic { view, overrides };
+    let is_on = topic.text(key!("millrace.segment.compression")).trim() == "zstd";
+    is_on.then(|| topic.number(key!("millrace.segment.compression.lag.ms")).unsigned_abs())
+}
+
+/// Returns whether neither the topic nor the broker has a value for a topic setting.
+pub(super) fn is_default(
+    view: &View<'_>,
+    overrides: Option<&Overrides>,
+    name: &'static str,
+) -> bool {
+    view.all_of_topic(overrides, name).first().is_none_or(|layer| layer.source == Source::Default)
+}
+
 struct Topic<'a> {
     view: &'a View<'a>,
     overrides: Option<&'a Overrides>,

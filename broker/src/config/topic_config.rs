@@ -11,6 +11,10 @@ use millrace_replication::{BrokerId, Image};
 use crate::config::{self, TopicConfig, View, setting};
 use crate::setup::Setup;
 
+/// The default limits of a segment that will be compressed, which saves nothing until it closes.
+const COMPRESSED_SEGMENT_BYTES: u32 = 128 << 20;
+const COMPRESSED_SEGMENT_MS: u64 = 6 * 3_600_000;
+
 /// A topic's configuration in the form that the storage engine uses.
 #[derive(Debug)]
 pub(crate) struct EngineConfig {
@@ -20,6 +24,8 @@ pub(crate) struct EngineConfig {
     pub rules: ValidationRules,
     /// `millrace.merge.ms`, or 0 if batches are not merged.
     pub merge_ms: u64,
+    /// `millrace.segment.compression.lag.ms`, if closed segments are compressed.
+    pub compression_lag_ms: Option<u64>,
     /// `min.insync.replicas`.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`.
@@ -60,13 +66,29 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> EngineConfig
         log.retention_min_ms = None;
     }
 
+    let overrides = image.topic_config(topic);
+    let compression_lag_ms = if log.cleanup_compact || is_internal_topic(topic) {
+        None
+    } else {
+        config::topic::compression_lag_ms(&view, overrides)
+    };
+    if compression_lag_ms.is_some() {
+        if config::topic::is_default(&view, overrides, "segment.bytes") {
+            log.segment_bytes = log.segment_bytes.min(COMPRESSED_SEGMENT_BYTES);
+        }
+        if config::topic::is_default(&view, overrides, "segment.ms") {
+            log.segment_ms = COMPRESSED_SEGMENT_MS;
+        }
+    }
+
     EngineConfig {
         log,
+        compression_lag_ms,
         rules: rules(&config),
         merge_ms: if is_internal_topic(topic) {
             0
         } else {
-            config::topic::merge_ms(&view, image.topic_config(topic))
+            config::topic::merge_ms(&view, overrides)
         },
         min_isr: usize::try_from(config.min_insync_replicas).unwrap_or(1),
         allows_unclean_election: config.unclean_leader_election,

@@ -319,6 +319,14 @@ counters! {
     Gauge segments_corrupt,
     /// Corrupt ranges of segments that were repaired from another replica.
     Counter segment_repairs,
+    /// Closed segments that were compressed.
+    Counter segment_compressions,
+    /// Compressions of segments that failed and are retried.
+    Counter segment_compression_failures,
+    /// Bytes of closed segments in the partitions whose compression is due.
+    Gauge segment_compression_backlog_bytes,
+    /// Disk space that compressed segments save, in bytes.
+    Gauge segment_compression_saved_bytes,
     /// Logs that failed and stay offline until the broker restarts.
     Counter logs_failed,
     /// Writes to logs that a write-ahead log made durable.

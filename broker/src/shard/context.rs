@@ -48,13 +48,14 @@ pub(crate) use startup_state::{
     Location, LogOffsets, MARKER_SHARD, StartupState, add_offsets, checkpoint_name,
     checkpointed_shard, other_replicas,
 };
-pub(crate) use tokens::{LOG_OWNER_BASE, TokenOwner};
+pub(crate) use tokens::{COMPRESSOR_OWNER, LOG_OWNER_BASE, TokenOwner};
 pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use millrace_blocks::SegmentFiles;
 use millrace_engine::{DiskBudget, LeaderEpoch};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -137,6 +138,8 @@ pub(crate) struct Context {
     clock: clock::ShardClock,
     /// The operations of this turn.
     pub ops: Vec<Op<MessageBatch>>,
+    /// The layer through which those operations reach the driver.
+    pub segment_files: SegmentFiles<MessageBatch>,
     /// The estimated CPU time of this turn's requests. See `network/scheduler.rs`.
     pub work_ns: usize,
     /// The number of requests that wait for their next slice. See `api/slices.rs`.
@@ -197,6 +200,12 @@ impl Context {
             now: Now { mono: Mono(0), wall: WallMs(0) },
             clock: clock::ShardClock::default(),
             ops: Vec::new(),
+            segment_files: SegmentFiles::new(
+                tokens::SEGMENT_FILES_OWNER,
+                TokenOwner::Move.id(),
+                LOG_OWNER_BASE,
+                setup.shared.limits.compression.cache(&setup.shared.memory),
+            ),
             work_ns: 0,
             sliced_requests: 0,
             backpressure: backpressure::Backpressure::default(),

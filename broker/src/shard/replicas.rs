@@ -6,6 +6,7 @@
 
 mod checkpoints;
 mod compaction;
+mod compression;
 mod deferred;
 mod deletions;
 mod following;
@@ -91,6 +92,8 @@ enum Timer {
     Tier,
     /// A compaction continues, or the next one begins.
     Compaction,
+    /// The closed segments are checked for one to compress.
+    Compression,
     /// A move between log directories continues.
     Move,
     /// More changes of the current image are applied.
@@ -203,6 +206,7 @@ pub(crate) struct Replicas {
     rebuilds: Rebuilds,
     compactions: Compactions,
     cleaner_checkpoints: CleanerCheckpoints,
+    compressor: compression::Compressor,
     scrubber: Scrubber,
     tallied: Tallied,
     moves: Moves,
@@ -236,6 +240,7 @@ impl Replicas {
             rebuilds: Rebuilds::default(),
             compactions: Compactions::new((cx.random.u64(), cx.random.u64())),
             cleaner_checkpoints: CleanerCheckpoints::default(),
+            compressor: compression::Compressor::new(),
             scrubber: Scrubber::default(),
             tallied: Tallied::default(),
             moves: Moves::default(),
@@ -394,6 +399,7 @@ impl Replicas {
                 self.schedule_producer_expiry(cx);
             }
             Timer::Scrub => self.scrubber().on_timer(cx, network),
+            Timer::Compression => self.on_compression_due(cx),
             Timer::Tier => self.on_tier_due(cx),
             Timer::Compaction => self.compactions().on_timer(cx),
             // Moves continue at the end of the turn.

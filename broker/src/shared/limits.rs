@@ -1,5 +1,6 @@
 //! The limits that the shards of a node use together, so that one shard can use all of a limit.
 
+mod compression;
 mod in_flight;
 mod incoming;
 mod share_sessions;
@@ -8,6 +9,7 @@ use millrace_io::budget::Budget;
 use millrace_io::rate::RateLimiter;
 use millrace_net::quota::SharedRates;
 
+use self::compression::SharedCompression;
 pub(crate) use self::in_flight::{InFlightLimit, InFlightPool};
 use self::incoming::IncomingReplicas;
 pub(crate) use self::share_sessions::{SessionStripes, ShareSessions};
@@ -41,6 +43,8 @@ pub struct SharedLimits {
     pub(crate) scrub_pass_rate: RateLimiter,
     /// The reads of suspect segments, which must not wait for the passes.
     pub(crate) scrub_suspect_rate: RateLimiter,
+    /// The decoded blocks of compressed segments.
+    pub(crate) compression: SharedCompression,
 }
 
 impl Default for SharedLimits {
@@ -57,6 +61,7 @@ impl Default for SharedLimits {
             move_rate: RateLimiter::with_burst(BURST_MS),
             scrub_pass_rate: RateLimiter::default(),
             scrub_suspect_rate: RateLimiter::default(),
+            compression: SharedCompression::default(),
         }
     }
 }

@@ -134,6 +134,12 @@ impl Memory {
         DECOMPRESSED_BYTES_MAX.min(self.decompression_bytes / copies)
     }
 
+    /// Returns the size of the cache that does for compressed segments what the page cache does for
+    /// others, and therefore takes its part.
+    pub(crate) fn decoded_block_bytes(&self) -> usize {
+        (self.limit_bytes / 32).min(256 * MIB)
+    }
+
     /// Returns the shared budgets with their names in the metrics.
     pub const fn budgets(&self) -> [(&'static str, &Budget); 12] {
         [

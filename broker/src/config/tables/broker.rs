@@ -492,6 +492,10 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Maximum rate at which the background scrub reads segments to verify them, in bytes per second. A repair is not limited. 0 disables the scrub and its repairs.";
     "millrace.scrub.interval.ms" Long Some("604800000"), AtLeast(100), ClusterWide, Used,
         "Minimum time between the starts of two scrub passes, in milliseconds; the first pass starts within a minute of the broker's start.";
+    "millrace.segment.compression" String Some("none"), OneOf(&["none", "zstd"]), ClusterWide, Used,
+        "Whether each replica compresses its closed segments; clients read the original bytes. Unless their limits are set, segments then close at 128 MiB or after 6 hours. Compacted and internal topics ignore it.";
+    "millrace.segment.compression.lag.ms" Long Some("300000"), AtLeast(0), ClusterWide, Used,
+        "Time after its last write at which a closed segment is compressed, in milliseconds. A replica that catches up or lacks space does not wait.";
     "millrace.shard.listeners" String Some(""), Any, ReadOnly, Used,
         "Addresses of the first shard, as NAME://host:port. Each further shard uses the next port, and every shard is advertised to clients as a broker.";
     "millrace.shards" Int Some("0"), Between(0, 1024), ReadOnly, Used,

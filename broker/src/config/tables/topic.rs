@@ -64,6 +64,10 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Longest time for which a leader collects small batches to append them as one, compressed once with the topic's compression.type, in milliseconds. Idempotent and transactional batches are never merged. 0 disables merging.";
     "millrace.retention.min.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
         "Time after its write during which retention by disk does not delete a record, in milliseconds. -1 exempts the topic. It does not limit retention.ms or retention.bytes.";
+    "millrace.segment.compression" String Some("none"), OneOf(&["none", "zstd"]), ClusterWide, Used,
+        "Whether each replica compresses its closed segments; clients read the original bytes. Unless their limits are set, segments then close at 128 MiB or after 6 hours. Compacted and internal topics ignore it.";
+    "millrace.segment.compression.lag.ms" Long Some("300000"), AtLeast(0), ClusterWide, Used,
+        "Time after its last write at which a closed segment is compressed, in milliseconds. A replica that catches up or lacks space does not wait.";
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,
         "What is validated before a batch is stored: full parses every record, as Kafka does; header checks only the header and the checksum, and stores records that consumers cannot parse.";
     "min.cleanable.dirty.ratio" Double Some("0.5"), Fraction(0.0, 1.0), ClusterWide, Used,

@@ -4,6 +4,9 @@ use millrace_io::Token;
 
 /// Partitions' logs use this owner plus their slot. The owners below it are [`TokenOwner`]s.
 pub(crate) const LOG_OWNER_BASE: u32 = 32;
+/// The owners of segment compression are no [`TokenOwner`]s, whose variants are a released interface.
+pub(crate) const SEGMENT_FILES_OWNER: u32 = LOG_OWNER_BASE - 1;
+pub(crate) const COMPRESSOR_OWNER: u32 = LOG_OWNER_BASE - 2;
 
 /// Defines [`TokenOwner`] together with the list that maps an id back to its variant.
 macro_rules! token_owners {
@@ -73,10 +76,10 @@ token_owners! {
     Merging,
 }
 
-const _: () = assert!(OWNERS.len() <= LOG_OWNER_BASE as usize);
+const _: () = assert!(OWNERS.len() <= COMPRESSOR_OWNER as usize);
 
 impl TokenOwner {
-    /// Returns the owner of a token, or `None` if the token belongs to a partition's log.
+    /// Returns the owner of a token, or `None` for a partition's log and for segment compression.
     #[inline]
     pub(crate) fn of(token: Token) -> Option<Self> {
         OWNERS.get(token.owner as usize).copied()

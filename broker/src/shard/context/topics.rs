@@ -23,6 +23,8 @@ pub(crate) struct TopicInfo {
     pub rules: ValidationRules,
     /// `millrace.merge.ms`, or 0 if batches are not merged.
     pub merge_ms: u64,
+    /// `millrace.segment.compression.lag.ms`, if closed segments are compressed.
+    pub compression_lag_ms: Option<u64>,
     /// `min.insync.replicas`.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`.
@@ -94,6 +96,7 @@ impl Topics {
             is_internal: is_internal_topic(&topic.name),
             rules: config.rules,
             merge_ms: config.merge_ms,
+            compression_lag_ms: config.compression_lag_ms,
             min_isr: config.min_isr,
             allows_unclean_election: config.allows_unclean_election,
             log_config: Arc::new(config.log),

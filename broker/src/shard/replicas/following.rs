@@ -506,6 +506,9 @@ impl Replicas {
                     *state = State::Trimming;
                     seeking.push((id, OffsetSpec::Earliest));
                 }
+                (State::Fetching, Some(partition)) if partition.awaits_compression(cx) => {
+                    wake_by(now.plus_ms(SOON_MS));
+                }
                 // Records from the previous leader or from clients may still wait for the disk.
                 (State::Fetching, Some(partition @ Partition { log, .. }))
                     if log.is_running()

@@ -25,6 +25,7 @@ use crate::shard::context::{
     TokenOwner, TopicPartition,
 };
 use crate::shard::replicas::compaction::checkpoints::CleanerKey;
+use crate::shard::replicas::compression::sizes::{scale, stored_bytes};
 use crate::shard::replicas::moves::active::{Active, End, Progress};
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::{ReplicaMessage, ReplicaNotice, Replicas, Timer};
@@ -199,6 +200,7 @@ impl Moves {
     /// Returns the size and location of a log, and of its copy if it is being moved.
     pub(super) fn log_size(
         &self,
+        cx: &Context,
         partitions: &Partitions,
         id: PartitionId,
     ) -> Result<LogSize, ErrorCode> {
@@ -208,9 +210,10 @@ impl Moves {
             let active = self.active.as_ref().filter(|active| active.future == *future);
             let offsets = log.written_offset().0.abs_diff(log.log_start_offset().0);
             let (bytes, lag) = active.map_or((0, offsets), |active| active.copy.progress(log));
+            let bytes = scale(bytes, stored_bytes(cx, log), log.size_bytes());
             Box::new(FutureLog { log_dir: future.dir, bytes, lag: lag.min(offsets) })
         });
-        Ok(LogSize { bytes: log.size_bytes(), log_dir: partition.log_dir, future })
+        Ok(LogSize { bytes: stored_bytes(cx, log), log_dir: partition.log_dir, future })
     }
 
     /// Whether a partition's directory is being renamed, so that no new topic may take its name.
@@ -420,6 +423,12 @@ impl Replicas {
             return false;
         }
 
+        if let Some(active) = self.moves.active.as_ref().filter(|active| !active.delays_clients())
+            && self.awaits_compression_mark(cx, active.id, active.future.dir)
+        {
+            return false;
+        }
+
         match self.moves.advance(cx, &mut self.partitions, &mut self.deadlines) {
             Progress::Wait(_) => false,
             Progress::Submitted | Progress::Continue => true,
@@ -465,7 +474,9 @@ impl Replicas {
             End::Moved => {
                 let destination = &cx.setup.log_dirs[to];
                 let from = std::mem::replace(&mut partition.log_dir, to);
+                let old_dir = partition.log.spec().dir.clone();
                 partition.log.relocate(&destination.path);
+                cx.segment_files.relocate(&old_dir, &partition.log.spec().dir);
                 partition.join_disk_budget(cx);
                 if cx.setup.storage.wal_bytes > 0 {
                     partition.log.offer_wal(destination.keeps_reservations);

@@ -218,6 +218,7 @@ impl Replicas {
                 partition.log.update_config(Arc::clone(&info.log_config));
                 self.wals.track_log(partition);
             }
+            self.configure_compression(cx, id);
             self.assign_to_tier(cx, id);
         }
         if cx.has_peers {

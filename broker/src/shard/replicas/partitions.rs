@@ -35,6 +35,7 @@ use crate::shard::context::{
     Acks, Context, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest, OwnerResponse, PartitionId,
     PartitionRead,
 };
+use crate::shard::replicas::compression::Uncompressed;
 use crate::shard::replicas::integrity::damage::RepeatedRead;
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::mirrored::read_only_response;
@@ -85,6 +86,8 @@ pub(crate) struct Partition {
     is_deleted: bool,
     /// The replication state, if the partition is replicated across brokers.
     pub replica: Option<Box<Replica>>,
+    /// The segments that are left to compress, if the topic compresses them.
+    pub(super) uncompressed: Option<Box<Uncompressed>>,
 }
 
 impl Partition {
@@ -433,6 +436,7 @@ impl Partitions {
             health: Health::Working,
             is_deleted: false,
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
+            uncompressed: None,
         };
         partition.join_disk_budget(cx);
         partition.log.pause_expiry(!cx.may_expire());
@@ -758,12 +762,12 @@ impl Replicas {
             }
             OwnerRequest::Producers => Some(OwnerResponse::Producers(Ok(partition.producers()))),
             OwnerRequest::Size => {
-                Some(OwnerResponse::Size(self.moves.log_size(&self.partitions, id)))
+                Some(OwnerResponse::Size(self.moves.log_size(cx, &self.partitions, id)))
             }
             OwnerRequest::Move(dir) => {
                 let result = self.moves.request(cx, &self.partitions, id, dir);
                 Some(OwnerResponse::Size(
-                    result.and_then(|()| self.moves.log_size(&self.partitions, id)),
+                    result.and_then(|()| self.moves.log_size(cx, &self.partitions, id)),
                 ))
             }
         };

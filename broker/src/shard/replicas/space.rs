@@ -173,7 +173,7 @@ impl Partition {
         let role = self.replica.as_ref().map(|replica| &replica.role);
         let Some(Role::Following { high_watermark, .. }) = role else { return false };
         let records = high_watermark.saturating_sub(self.log.log_end_offset().0).max(0);
-        let bytes = self.estimate_bytes(records.unsigned_abs());
+        let bytes = self.expected_stored_bytes(cx, self.estimate_bytes(records.unsigned_abs()));
         let disk = first_dir_on_disk(cx, self.log_dir);
         bytes > 0
             && !cx.setup.shared.limits.incoming.reserve(cx.now.mono, self.id, disk, bytes, room)

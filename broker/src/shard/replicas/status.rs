@@ -20,7 +20,7 @@ impl Replicas {
     }
 
     fn describe_move(&self, cx: &Context, id: PartitionId) -> Option<DirMoveReport> {
-        let log = self.moves.log_size(&self.partitions, id).ok()?;
+        let log = self.moves.log_size(cx, &self.partitions, id).ok()?;
         let future = log.future?;
         Some(DirMoveReport {
             topic_id: id.topic,

@@ -21,6 +21,7 @@ use tracing::{info, warn};
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::compaction::checkpoints::CleanerKey;
+use crate::shard::replicas::compression::sizes::stored_bytes;
 use crate::shard::replicas::integrity::damage::{DamagedSegments, Remedy};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
@@ -232,7 +233,7 @@ impl Rebuilds {
             return Some(Disposal::Keep);
         };
 
-        let (permit, disposal) = match budget.begin_rebuild(partition.log.size_bytes()) {
+        let (permit, disposal) = match budget.begin_rebuild(stored_bytes(cx, &partition.log)) {
             Ok(permit) => (permit, Disposal::Keep),
             Err(RebuildRefusal::Busy) => {
                 self.without_space.remove(&id);

@@ -19,6 +19,7 @@ use super::{Future, TOKEN};
 use crate::shard::context::move_id::{DELETE, suffixed_name};
 use crate::shard::context::{Context, MessageBatch, PartitionId};
 use crate::shard::replicas::Partition;
+use crate::shard::replicas::compression::sizes::stored_bytes;
 use crate::shard::replicas::space::room_for_moves;
 
 /// The size of one read and write.
@@ -259,7 +260,7 @@ impl Active {
     /// Begins the last pass once the paused log is idle, or resumes writes if that takes too long.
     fn freeze(&mut self, cx: &Context, log: &mut Log) -> Progress {
         let until = self.since.plus_ms(PAUSE_MS_MAX);
-        if log.try_freeze() {
+        if !cx.segment_files.is_changing(&log.spec().dir) && log.try_freeze() {
             self.held = Some(HeldOps::default());
             let is_last = true;
             self.copy.begin_pass(is_last);
@@ -380,7 +381,7 @@ pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), NoS
         cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |space| space.bytes_usable);
     let headroom = cx.disk_budgets.get(dir).map_or(0, |budget| budget.usage().headroom_bytes());
     let free = free.saturating_sub(headroom).min(room_for_moves(cx, dir));
-    let needed = log.size_bytes();
+    let needed = stored_bytes(cx, log);
     if needed > free { Err(NoSpace { needed, free }) } else { Ok(()) }
 }
 

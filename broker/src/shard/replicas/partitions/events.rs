@@ -232,6 +232,7 @@ impl Replicas {
             self.suspect_loss(cx, id);
         }
         log_recovery(cx, &self.partitions.name(slot), report);
+        self.restart_compression(cx, id);
         self.assign_to_tier(cx, id);
 
         // A log that was opened again may have other offsets.

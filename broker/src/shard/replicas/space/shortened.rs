@@ -9,6 +9,7 @@ use millrace_replication::BrokerId;
 
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Partition;
+use crate::shard::replicas::compression::sizes::as_compressed;
 use crate::shard::replicas::leading::Role;
 
 /// A replica is copied again once its disk has had room for this many milliseconds.
@@ -44,7 +45,11 @@ impl ShortenedLog {
             metadata.isr.len() == metadata.replicas.len() && metadata.isr.len() > replica.min_isr;
         Self {
             bytes,
-            missing_bytes: partition.estimate_bytes(missing_records),
+            missing_bytes: as_compressed(
+                cx,
+                &partition.log,
+                partition.estimate_bytes(missing_records),
+            ),
             source: is_dispensable.then_some(metadata.leader),
         }
     }

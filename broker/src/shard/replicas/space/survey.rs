@@ -7,6 +7,7 @@ use millrace_engine::LogTotals;
 use super::policy;
 use super::shortened::ShortenedLog;
 use crate::shard::context::{Context, PartitionId};
+use crate::shard::replicas::compression::sizes;
 use crate::shard::replicas::{Partition, Replicas};
 
 /// A log without a write for this many milliseconds loses its preallocation before any loses records.
@@ -62,19 +63,22 @@ impl Replicas {
                 survey.shortened.insert(partition.id, ShortenedLog::of(cx, partition));
             }
 
+            // What compression is about to save is not deleted.
+            let saving = if bytes > 0 { partition.imminent_saving() } else { 0 };
             let Partition { id, log, .. } = partition;
+            let retained = sizes::retained_bytes(cx, log).saturating_sub(saving);
             let config = &log.spec().config;
-            survey.totals.count += u64::from(log.retained_bytes() > 0);
-            survey.totals.bytes += log.retained_bytes();
+            survey.totals.count += u64::from(retained > 0);
+            survey.totals.bytes += retained;
             if config.tier.is_some() && !config.is_copy_disabled {
-                survey.totals.tiered_bytes += log.retained_bytes();
+                survey.totals.tiered_bytes += retained;
             }
-            survey.freeing_bytes += log.freeing_bytes();
+            survey.freeing_bytes += sizes::as_compressed(cx, log, log.freeing_bytes()) + saving;
             if bytes == 0 {
                 continue;
             }
 
-            let segments = log.sample_segment_usage(cx.now, bytes);
+            let segments = sizes::sample_usage(cx, log, bytes);
             if segments.last().is_some_and(|last| last.written_ms < cx.now.wall.0 - QUIET_MS) {
                 survey.freeing_bytes += log.free_preallocated(&mut cx.ops);
             }

@@ -1,0 +1,428 @@
+//! Compresses the closed segments of a shard, one at a time and each partition in turn.
+//!
+//! ```text
+//! mark the log directory ─▶ write, sync and read back ─▶ is the segment unchanged? ─▶ replace it
+//! ```
+//!
+//! [`millrace_blocks`] has the format and the I/O. This module decides what is compressed, and when.
+
+pub(super) mod sizes;
+mod uncompressed;
+
+pub(super) use uncompressed::Uncompressed;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use millrace_blocks::Event;
+use millrace_blocks::compress::{CompressError, Compressed, Job};
+use millrace_blocks::marker::{self, MarkError};
+use millrace_engine::scrub::SegmentExtent;
+use millrace_engine::segment::log_name;
+use millrace_io::task::Tasks;
+use millrace_io::{Completion, IoErrorKind, Mono};
+use tracing::{debug, info, warn};
+
+use crate::logging::target;
+use crate::shard::context::{COMPRESSOR_OWNER, Context, MessageBatch, PartitionId};
+use crate::shard::replicas::{Partition, Replicas, Timer};
+
+/// The intervals at which the partitions are checked, normally and while one is urgent.
+const CHECK_MS: u64 = 1_000;
+const URGENT_CHECK_MS: u64 = 50;
+/// The pause after a lack of space or descriptors, and while a segment is being repaired.
+const RETRY_MS: u64 = 5_000;
+/// The pause before a segment that could not be read or verified is tried again.
+const DAMAGE_RETRY_MS: u64 = 300_000;
+/// Compression has fallen behind if its backlog grows although it works for this long.
+const TREND_MS: u64 = 30_000;
+
+enum Outcome {
+    Marked(usize, Result<bool, MarkError>),
+    Written(Result<Compressed, CompressError>),
+}
+
+#[derive(Debug)]
+struct Active {
+    id: PartitionId,
+    job: Arc<Job>,
+    /// The result, until its replacement of the segment can begin.
+    written: Option<Compressed>,
+}
+
+/// Whether a log directory's `meta.properties` keeps other programs out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mark {
+    Writing,
+    Durable,
+    Failed { until: Mono },
+}
+
+#[derive(Debug)]
+pub(super) struct Compressor {
+    /// The partitions that compress their segments, or have compressed ones.
+    partitions: BTreeSet<PartitionId>,
+    previous: Option<PartitionId>,
+    active: Option<Active>,
+    marks: BTreeMap<usize, Mark>,
+    tasks: Tasks<Outcome>,
+    /// A time since which there has always been a backlog, and its size then.
+    trend_start: (Mono, u64),
+    is_behind: bool,
+    deadline: Option<Mono>,
+}
+
+/// A segment whose compression is due, with the time of its last write.
+type Candidate = (PartitionId, SegmentExtent, i64);
+
+impl Compressor {
+    pub(super) fn new() -> Self {
+        Self {
+            partitions: BTreeSet::new(),
+            previous: None,
+            active: None,
+            marks: BTreeMap::new(),
+            tasks: Tasks::new(COMPRESSOR_OWNER),
+            trend_start: (Mono(0), 0),
+            is_behind: false,
+            deadline: None,
+        }
+    }
+
+    /// Returns whether a log directory may get compressed segments, and otherwise starts to mark it.
+    fn ensure_marked(&mut self, cx: &Context, dir: usize) -> bool {
+        match self.marks.get(&dir) {
+            Some(Mark::Durable) => return true,
+            Some(Mark::Writing) => return false,
+            Some(Mark::Failed { until }) if cx.now.mono < *until => return false,
+            Some(Mark::Failed { .. }) | None => {}
+        }
+
+        if let Some(permit) = cx.setup.shared.limits.compression.try_begin_marking() {
+            let path = cx.setup.log_dirs[dir].path.clone();
+            self.marks.insert(dir, Mark::Writing);
+            self.tasks.spawn(async move |io| {
+                let result = marker::mark(&io, path).await;
+                drop(permit);
+                Outcome::Marked(dir, result)
+            });
+        }
+        false
+    }
+
+    fn on_marked(&mut self, cx: &Context, dir: usize, result: Result<bool, MarkError>) {
+        let name = &cx.setup.log_dirs[dir].name;
+        self.marks.insert(dir, Mark::Durable);
+        match result {
+            Ok(false) => {}
+            Ok(true) => info!(
+                target: target::STORAGE,
+                "{name} now holds compressed segments; Kafka and earlier versions refuse it until \
+                 `millrace log decompress` has run"
+            ),
+            Err(error) => {
+                warn!(target: target::STORAGE, "cannot compress segments in {name}: {error}");
+                cx.counters.segment_compression_failures.add(1);
+                self.marks.insert(dir, Mark::Failed { until: cx.now.mono.plus_ms(RETRY_MS) });
+            }
+        }
+    }
+
+    fn record_backlog(&mut self, cx: &Context, bytes: u64) {
+        cx.counters.segment_compression_backlog_bytes.set(bytes);
+
+        let (since, earlier_bytes) = self.trend_start;
+        let has_lasted = bytes > 0 && earlier_bytes > 0;
+        if has_lasted && cx.now.mono < since.plus_ms(TREND_MS) {
+            return;
+        }
+
+        let is_behind = has_lasted && bytes > earlier_bytes;
+        if is_behind && !self.is_behind {
+            info!(
+                target: target::STORAGE,
+                backlog_bytes = bytes,
+                "segment compression has fallen behind, and no longer waits for idle time"
+            );
+        }
+        self.is_behind = is_behind;
+        self.trend_start = (cx.now.mono, bytes);
+    }
+
+    fn start(
+        &mut self,
+        cx: &Context,
+        partition: &Partition,
+        extent: SegmentExtent,
+        written_ms: i64,
+    ) {
+        let budget =
+            cx.disk_budgets.get(partition.log_dir).map(|budget| (Arc::clone(budget), cx.id));
+        let job = Arc::new(Job::new(partition.log.spec().dir.clone(), extent, written_ms, budget));
+
+        self.previous = Some(partition.id);
+        self.active = Some(Active { id: partition.id, job: Arc::clone(&job), written: None });
+        self.tasks.spawn(async move |io| Outcome::Written(job.run(&io).await));
+    }
+}
+
+impl Replicas {
+    /// Applies the topic's settings to a partition.
+    pub(super) fn configure_compression(&mut self, cx: &mut Context, id: PartitionId) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let info = cx.topics.by_id(&cx.setup, &cx.image, id.topic);
+
+        match info.and_then(|info| info.compression_lag_ms) {
+            Some(lag_ms) => partition.uncompressed.get_or_insert_default().lag_ms = lag_ms,
+            None => partition.uncompressed = None,
+        }
+        if partition.uses_compression(cx) {
+            self.compressor.partitions.insert(id);
+            self.check_compression_within(cx, URGENT_CHECK_MS);
+        }
+    }
+
+    /// Handles a log that has been opened or truncated, whose segments may only look the same.
+    pub(super) fn restart_compression(&mut self, cx: &mut Context, id: PartitionId) {
+        if let Some(active) = self.compressor.active.as_ref().filter(|active| active.id == id) {
+            active.job.cancel();
+        }
+        if let Some(Partition { log, uncompressed: Some(state), .. }) = self.partitions.get_mut(id)
+        {
+            state.on_truncated(log.log_end_offset());
+        }
+        self.configure_compression(cx, id);
+    }
+
+    /// Marks the destination of a move that may bring compressed segments. Returns whether the move
+    /// must wait for that. After an error it continues, so that it can fail or be cancelled.
+    pub(super) fn awaits_compression_mark(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        dir: usize,
+    ) -> bool {
+        let has_compressed = self.partitions.get(id).is_some_and(|partition| {
+            partition.saved_bytes(cx) > 0 || cx.segment_files.is_changing(&partition.log.spec().dir)
+        });
+        if !has_compressed || !cx.is_serving() || self.compressor.ensure_marked(cx, dir) {
+            return false;
+        }
+
+        self.run_compression(cx);
+        !matches!(self.compressor.marks.get(&dir), Some(Mark::Failed { .. }))
+    }
+
+    fn check_compression_within(&mut self, cx: &Context, ms: u64) {
+        let deadline = cx.now.mono.plus_ms(ms);
+        if self.compressor.deadline.is_none_or(|current| deadline < current) {
+            self.deadlines.reset(&mut self.compressor.deadline, Some(deadline), Timer::Compression);
+        }
+    }
+
+    pub(super) fn on_compression_due(&mut self, cx: &mut Context) {
+        self.compressor.deadline = None;
+        if cx.is_serving()
+            && let Some((id, extent, written_ms)) = self.survey_compression(cx)
+            && self.compressor.active.is_none()
+            && let Some(partition) = self.partitions.get(id)
+        {
+            self.compressor.start(cx, partition, extent, written_ms);
+        }
+
+        self.run_compression(cx);
+        if !self.compressor.partitions.is_empty() && !cx.is_stopping() {
+            self.check_compression_within(cx, CHECK_MS);
+        }
+    }
+
+    /// Updates the metrics, and returns the next segment. Urgent partitions come first.
+    fn survey_compression(&mut self, cx: &Context) -> Option<Candidate> {
+        let mut ids = std::mem::take(&mut self.compressor.partitions);
+        ids.retain(|id| self.partitions.get(*id).is_some_and(|found| found.uses_compression(cx)));
+
+        let mut candidates = Vec::new();
+        let mut backlog_bytes = 0;
+        let mut saved_bytes = 0;
+        let mut has_urgent = false;
+        for &id in &ids {
+            let partition = self.partitions.get_mut(id).expect("the partition was found above");
+            let saved = partition.saved_bytes(cx);
+            let is_urgent = partition.is_compression_urgent(cx);
+            saved_bytes += saved;
+            has_urgent |= is_urgent && partition.is_open();
+
+            // A move or the operator may have brought compressed segments into the directory.
+            let due = partition.due_segment(cx);
+            let needs_mark = due.is_some() || saved > 0 && partition.is_open();
+            let is_marked = needs_mark && self.compressor.ensure_marked(cx, partition.log_dir);
+            let Some((extent, written_ms)) = due else { continue };
+
+            backlog_bytes += partition.backlog_bytes();
+            if self.scrubber.damaged().contains((id, extent.base))
+                && let Some(state) = &mut partition.uncompressed
+            {
+                state.postpone(extent, cx.now.mono.plus_ms(RETRY_MS));
+            } else if is_marked && !partition.is_compression_paused(cx.now.mono) {
+                let rank = (!is_urgent, Some(id) <= self.compressor.previous);
+                candidates.push((rank, (id, extent, written_ms)));
+            }
+        }
+
+        if has_urgent {
+            // The checks of many partitions must not take a noticeable part of the shard's time.
+            self.check_compression_within(cx, URGENT_CHECK_MS.max(ids.len() as u64 / 4));
+        }
+        self.compressor.partitions = ids;
+        self.compressor.record_backlog(cx, backlog_bytes);
+        cx.counters.segment_compression_saved_bytes.set(saved_bytes);
+        candidates.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, candidate)| candidate)
+    }
+
+    pub(crate) fn on_compression_completion(
+        &mut self,
+        cx: &mut Context,
+        completion: Completion<MessageBatch>,
+    ) {
+        self.compressor.tasks.on_completion(completion);
+        self.run_compression(cx);
+    }
+
+    fn run_compression(&mut self, cx: &mut Context) {
+        loop {
+            self.supervise_compression(cx);
+            match self.compressor.tasks.run(cx.now, &mut cx.ops) {
+                Some(Outcome::Marked(dir, result)) => {
+                    self.compressor.on_marked(cx, dir, result);
+                    self.check_compression_within(cx, 1);
+                }
+                Some(Outcome::Written(Ok(compressed))) => {
+                    let active = self.compressor.active.as_mut().expect("a job has a record");
+                    active.written = Some(compressed);
+                }
+                Some(Outcome::Written(Err(error))) => self.end_compression(cx, Err(error)),
+                None => return,
+            }
+        }
+    }
+
+    /// Cancels the job if its segment has changed, and otherwise puts its result in place.
+    fn supervise_compression(&mut self, cx: &mut Context) {
+        let Some(Active { id, job, written }) = &mut self.compressor.active else { return };
+
+        let unchanged = self.partitions.get(*id).filter(|partition| {
+            partition.uncompressed.is_some()
+                && partition.log.spec().dir == job.dir()
+                && partition.log.settled_since_ms(job.extent()).is_some()
+                && !self.scrubber.damaged().contains((*id, job.extent().base))
+        });
+        match unchanged {
+            Some(partition) if partition.is_open() && cx.is_serving() => {
+                job.set_urgent(self.compressor.is_behind || partition.is_compression_urgent(cx));
+            }
+            Some(_) | None => job.cancel(),
+        }
+
+        let Some(compressed) = written.take() else { return };
+        if job.is_cancelled() {
+            let job = Arc::clone(job);
+            self.compressor.tasks.spawn(async move |io| {
+                job.discard(&io).await;
+                Outcome::Written(Err(CompressError::Cancelled))
+            });
+        } else if !cx.segment_files.replace(job.dir(), compressed) {
+            *written = Some(compressed);
+            self.check_compression_within(cx, URGENT_CHECK_MS);
+        }
+    }
+
+    fn end_compression(&mut self, cx: &Context, result: Result<(), CompressError>) {
+        let Active { id, job, .. } = self.compressor.active.take().expect("a job has a record");
+        self.check_compression_within(cx, 1);
+        self.tallied.mark_outdated();
+        cx.counters.segment_compressions.add(result.is_ok().into());
+
+        let partition = self.partitions.get_mut(id);
+        let Some(partition) = partition.filter(|partition| partition.is_open()) else { return };
+        let name = partition.name();
+        let extent = job.extent();
+        let file = log_name(extent.base);
+        let (Some(state), false) = (&mut partition.uncompressed, job.is_cancelled()) else {
+            return;
+        };
+
+        let (error, is_new) = match result {
+            Ok(()) => {
+                debug!(target: target::STORAGE, partition = name, "compressed segment {file}");
+                partition.log.close_replaced_file(extent);
+                return state.on_done(extent.base, extent.end);
+            }
+            Err(CompressError::Incompressible(end)) => {
+                debug!(target: target::STORAGE, partition = name, "segment {file} does not compress");
+                return state.on_done(extent.base, end.min(partition.log.high_watermark()));
+            }
+            Err(error @ CompressError::Io(cause))
+                if !matches!(cause.kind, IoErrorKind::Device | IoErrorKind::NotFound) =>
+            {
+                (error, state.on_failed(cx.now.mono.plus_ms(RETRY_MS)))
+            }
+            Err(error) => {
+                state.postpone(extent, cx.now.mono.plus_ms(DAMAGE_RETRY_MS));
+                self.scrubber().suspect_segment(cx, id, extent.base);
+                (error, true)
+            }
+        };
+
+        cx.counters.segment_compression_failures.add(1);
+        if is_new {
+            warn!(
+                target: target::STORAGE,
+                partition = name,
+                "cannot compress segment {file} yet: {error}"
+            );
+        }
+    }
+
+    /// Handles an event of the layer that holds the compressed files.
+    pub(crate) fn on_segment_event(&mut self, cx: &mut Context, event: Event) {
+        match event {
+            Event::Replaced(result) => self.end_compression(cx, result.map_err(CompressError::Io)),
+            Event::Restored { dir, base } => {
+                self.tallied.mark_outdated();
+                let Some(partition) = self.touch_directory(&dir) else { return };
+                info!(
+                    target: target::STORAGE,
+                    partition = partition.name(),
+                    "segment {} is no longer compressed, because it is being changed",
+                    log_name(base)
+                );
+                if let Some(state) = &mut partition.uncompressed {
+                    state.on_restored(base, cx.now.mono.plus_ms(RETRY_MS));
+                }
+            }
+            Event::Undecided { dir, error } => {
+                if let Some(partition) = self.touch_directory(&dir) {
+                    partition.log.fail(format!("changing a compressed segment failed: {error}"));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn touch_directory(&mut self, dir: &Path) -> Option<&mut Partition> {
+        let id = self.partitions.iter().find(|partition| partition.log.spec().dir == dir)?.id;
+        self.partitions.touch_id(id)
+    }
+}
+
+impl Partition {
+    /// Returns the disk space that the compressed segments save.
+    pub(super) fn saved_bytes(&self, cx: &Context) -> u64 {
+        cx.segment_files.catalog().sizes(&self.log.spec().dir).saved()
+    }
+
+    fn uses_compression(&self, cx: &Context) -> bool {
+        self.uncompressed.is_some() || self.saved_bytes(cx) > 0
+    }
+}

@@ -1,0 +1,151 @@
+//! Tracks which segments of a partition are left to compress, and when they are due.
+
+use std::collections::BTreeMap;
+
+use millrace_engine::scrub::SegmentExtent;
+use millrace_engine::{Offset, SpaceLevel};
+use millrace_io::Mono;
+use millrace_replication::BrokerId;
+
+use super::sizes::as_compressed;
+use crate::shard::context::Context;
+use crate::shard::replicas::Partition;
+
+/// A replica that catches up pauses while this many closed segments wait for their compression.
+const CATCH_UP_SEGMENTS_MAX: usize = 2;
+
+#[derive(Debug, Default)]
+pub(crate) struct Uncompressed {
+    pub(super) lag_ms: u64,
+    /// The segments below this offset are compressed, incompressible or postponed.
+    next: Offset,
+    /// When those that were restored or found damaged are tried again, by base offset.
+    postponed: BTreeMap<Offset, Mono>,
+    /// The end of the pause after an I/O error. It stays set until a segment is done.
+    failed_until: Option<Mono>,
+}
+
+impl Uncompressed {
+    /// Records that the segments from `base` up to `end` need no more work.
+    pub(super) fn on_done(&mut self, base: Offset, end: Offset) {
+        self.postponed.remove(&base);
+        self.failed_until = None;
+        if base <= self.next {
+            self.next = self.next.max(end);
+        }
+    }
+
+    /// Lets later segments pass a segment.
+    pub(super) fn postpone(&mut self, extent: SegmentExtent, until: Mono) {
+        self.on_done(extent.base, extent.end);
+        self.postponed.insert(extent.base, until);
+    }
+
+    pub(super) fn on_restored(&mut self, base: Offset, retry_at: Mono) {
+        if base < self.next {
+            self.postponed.insert(base, retry_at);
+        }
+    }
+
+    /// Pauses after an I/O error. Returns whether it is the first of a series.
+    pub(super) const fn on_failed(&mut self, until: Mono) -> bool {
+        self.failed_until.replace(until).is_none()
+    }
+
+    /// Forgets the segments that a truncation at `end` has removed or made active.
+    pub(super) fn on_truncated(&mut self, end: Offset) {
+        self.next = self.next.min(Offset(end.0 - 1).max(Offset(0)));
+    }
+}
+
+impl Partition {
+    /// Returns the segment to compress now, with the time of its last write.
+    pub(super) fn due_segment(&mut self, cx: &Context) -> Option<(SegmentExtent, i64)> {
+        if !self.is_open() {
+            return None;
+        }
+        let is_urgent = self.is_compression_urgent(cx);
+        let Self { log, uncompressed: Some(state), .. } = self else { return None };
+        let is_compressed = |base| cx.segment_files.catalog().contains(&log.spec().dir, base);
+
+        state.next = state.next.max(log.local_start_offset());
+        while let Some(extent) = log.extent_from(state.next)
+            && !extent.is_active
+            && is_compressed(extent.base)
+        {
+            state.next = extent.end;
+        }
+        state.postponed.retain(|base, _| {
+            let exists = log.extent_from(*base).is_some_and(|extent| extent.base == *base);
+            exists && *base < state.next && !is_compressed(*base)
+        });
+
+        let retries = state.postponed.iter().filter(|(_, until)| **until <= cx.now.mono);
+        retries.map(|(base, _)| *base).chain([state.next]).find_map(|offset| {
+            let extent = log.extent_from(offset)?;
+            let written_ms = log.settled_since_ms(extent)?;
+            // A time far in the future comes from a wrong clock, and must not hold up the log.
+            let is_old = cx.now.wall.0.abs_diff(written_ms) >= state.lag_ms;
+            (is_old || is_urgent).then_some((extent, written_ms))
+        })
+    }
+
+    pub(super) fn is_compression_paused(&self, now: Mono) -> bool {
+        self.uncompressed.as_ref().and_then(|state| state.failed_until) > Some(now)
+    }
+
+    /// Whether compression waits neither for the lag nor for idle time.
+    pub(super) fn is_compression_urgent(&self, cx: &Context) -> bool {
+        self.log.disk_usage().is_scarce() || self.is_outside_isr(cx)
+    }
+
+    fn is_outside_isr(&self, cx: &Context) -> bool {
+        let own_id = BrokerId(cx.setup.node_id);
+        cx.partition_metadata(self.id).is_some_and(|metadata| !metadata.isr.contains(&own_id))
+    }
+
+    /// Returns the length of the closed segments that have not been tried yet.
+    pub(super) fn backlog_bytes(&self) -> u64 {
+        self.uncompressed.as_ref().map_or(0, |state| self.log.sealed_bytes_from(state.next))
+    }
+
+    /// Returns the untried segments that wait for nothing but the compressor.
+    fn waiting_segments(&self) -> impl Iterator<Item = SegmentExtent> {
+        let working = self.uncompressed.as_ref().filter(|state| state.failed_until.is_none());
+        let first = working.and_then(|state| self.log.extent_from(state.next));
+        std::iter::successors(first, |extent| self.log.extent_from(extent.end))
+            .take_while(|extent| self.log.settled_since_ms(*extent).is_some())
+    }
+
+    /// Whether a replica that catches up must not fetch more, because the original bytes may not
+    /// fit its disk.
+    #[inline]
+    pub(crate) fn awaits_compression(&self, cx: &Context) -> bool {
+        self.uncompressed.is_some()
+            && self.is_outside_isr(cx)
+            && self.waiting_segments().nth(CATCH_UP_SEGMENTS_MAX - 1).is_some()
+            && self.is_backlog_too_large()
+    }
+
+    /// Whether the backlog matters to the disk, on which hundreds of replicas may be catching up.
+    fn is_backlog_too_large(&self) -> bool {
+        let usage = self.log.disk_usage();
+        usage.is_scarce() || self.backlog_bytes() > usage.free_bytes / 1024
+    }
+
+    /// Returns the space that compression should soon free, as long as producers can wait for it.
+    pub(crate) fn imminent_saving(&self) -> u64 {
+        let is_imminent = self.waiting_segments().next().is_some()
+            && self.log.disk_usage().level == SpaceLevel::Ample;
+        if is_imminent { self.backlog_bytes() / 4 * 3 } else { 0 }
+    }
+
+    /// Estimates the disk space for more of the log's bytes. It is 0 while that is unknown.
+    pub(crate) fn expected_stored_bytes(&self, cx: &Context, bytes: u64) -> u64 {
+        match &self.uncompressed {
+            Some(state) if state.next <= self.log.local_start_offset() => 0,
+            Some(_) => as_compressed(cx, &self.log, bytes),
+            None => bytes,
+        }
+    }
+}

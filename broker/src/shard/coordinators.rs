@@ -24,6 +24,7 @@ pub(crate) mod transactions_topic;
 mod unread;
 
 pub(crate) use groups::{coordinator_of, coordinators};
+pub(crate) use remote::remote_leader_of;
 pub(crate) use transactions::transaction_coordinator_of;
 
 use std::collections::BTreeSet;

@@ -60,7 +60,7 @@ def begin_producer(it: Cluster, nodes: list[Node], name: str) -> tuple[Node, byt
 
 
 def a_deposed_coordinator_does_not_fence_a_newer_epoch(it: Cluster) -> None:
-    it.settings["transaction.state.log.num.partitions"] = 1
+    it.settings |= {"transaction.state.log.num.partitions": 1, "auto.leader.rebalance.enable": "false"}
     nodes = it.grow(3)
     deposed, old = begin_producer(it, nodes, "only")
     it.wait("the cluster can spare a node", lambda: all(node.get("/insync") for node in nodes))
@@ -78,12 +78,16 @@ def a_deposed_coordinator_does_not_fence_a_newer_epoch(it: Cluster) -> None:
     others = [node for node in nodes if node is not deposed]
     it.wait("the coordinator is fenced", lambda: it.status(others[0])[deposed.id]["state"] == "fenced")
     successor, new = begin_producer(it, others, "only")
-    # The request is waiting in the socket when the node resumes, ahead of the new metadata.
+    # The request is waiting in the socket when the node resumes, and usually runs before the new metadata.
     add_offsets(connection, new)
     deposed.send(signal.SIGCONT)
     error, _ = connection.receive()
     it.checks.true(f"error {error} is retriable", error in (NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE))
     it.checks.equal("the old epoch", add_offsets(Connection(successor), old).receive()[0], INVALID_PRODUCER_EPOCH)
+
+    # In the other order, the node knows the successor, and must not forward the request to it.
+    it.wait("the node has the new metadata", lambda: all(node.get("/insync") for node in nodes))
+    it.checks.equal("the error of a follower", add_offsets(connection, new).receive()[0], NOT_COORDINATOR)
 
 
 def abort_after_commit(it: Cluster, program: list[str]) -> None:

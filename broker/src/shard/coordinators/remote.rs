@@ -49,6 +49,14 @@ pub(crate) struct Remotes {
     begun: u64,
 }
 
+/// Returns the leader of a partition, if that is another broker.
+pub(crate) fn remote_leader_of(cx: &Context, partition: PartitionId) -> Option<BrokerId> {
+    let leader = cx.image.topic_by_id(partition.topic)?.partition(partition.index)?.leader;
+    let is_remote =
+        cx.has_peers && leader != BrokerId(cx.setup.node_id) && leader != BrokerId::NONE;
+    is_remote.then_some(leader)
+}
+
 impl CoordinatorsMut<'_> {
     /// Sends an inter-broker request to the partition's leader if that is another broker. Otherwise
     /// it returns the request to be served locally.
@@ -58,24 +66,16 @@ impl CoordinatorsMut<'_> {
         ticket: Ticket,
         request: OwnerRequest,
     ) -> Option<OwnerRequest> {
-        if !self.cx.has_peers {
-            return Some(request);
-        }
-
         let is_routable = if let OwnerRequest::Transaction(request) = &request {
             matches!(**request, TxnRequest::Add { .. } | TxnRequest::Verify { .. })
         } else {
             matches!(request, OwnerRequest::EndTransaction(_) | OwnerRequest::Offset { .. })
         };
 
-        let topic = self.cx.image.topic_by_id(partition.topic);
-        let leader = topic.and_then(|topic| Some(topic.partition(partition.index)?.leader));
-        let this_broker = BrokerId(self.cx.setup.node_id);
-        let Some(leader) =
-            leader.filter(|id| is_routable && *id != this_broker && *id != BrokerId::NONE)
-        else {
+        if !is_routable {
             return Some(request);
-        };
+        }
+        let Some(leader) = remote_leader_of(self.cx, partition) else { return Some(request) };
 
         self.state.remotes.begun += 1;
         let remote = Remote { ticket, partition, request, is_sent: false };

@@ -13,7 +13,7 @@ use crate::shard::api::requests::Then;
 use crate::shard::context::{
     AdminRequest, AdminResponse, OFFSETS_TOPIC, OwnerRequest, OwnerResponse,
 };
-use crate::shard::coordinators::{coordinator_of, transaction_coordinator_of};
+use crate::shard::coordinators::{coordinator_of, remote_leader_of, transaction_coordinator_of};
 use crate::shard::network::ReplyTo;
 
 /// The first version of EndTxn that bumps the producer epoch at the end of every transaction.
@@ -23,8 +23,9 @@ pub(super) const BATCH_FROM: i16 = 4;
 
 impl Handler<'_> {
     /// Sends each request to its transaction coordinator, and passes the results to `then` in
-    /// order. A request without a coordinator fails with NOT_COORDINATOR, so the client sends
-    /// FindCoordinator, which creates the topic.
+    /// order. A request without a coordinator on this broker fails with NOT_COORDINATOR, so the
+    /// client sends FindCoordinator, which also creates the topic. If it were forwarded, two brokers
+    /// with different metadata would send it back and forth.
     pub(super) fn request_from_transactions(
         &mut self,
         to: &ReplyTo,
@@ -40,7 +41,9 @@ impl Handler<'_> {
             let refused = |error| OwnerResponse::Transaction(Box::new(request.refuse(error)));
             if !is_from_broker && !self.network.may_access_transaction(to.client, &request) {
                 gather.add_result(refused(ErrorCode::TransactionalIdAuthorizationFailed));
-            } else if let Some(partition) = transaction_coordinator_of(self.cx, id) {
+            } else if let Some(partition) = transaction_coordinator_of(self.cx, id)
+                && remote_leader_of(self.cx, partition).is_none()
+            {
                 gather.add(partition, OwnerRequest::Transaction(Box::new(request)));
             } else {
                 gather.add_result(refused(ErrorCode::NotCoordinator));
@@ -160,7 +163,8 @@ impl Handler<'_> {
                 [add],
                 |handler, to, results| match results[..] {
                     [TxnResponse::Added(Err(error))] => reply(handler, to, error),
-                    _ => reply(handler, to, ErrorCode::None),
+                    [TxnResponse::Added(Ok(()))] => reply(handler, to, ErrorCode::None),
+                    _ => reply(handler, to, ErrorCode::UnknownServerError),
                 },
             );
         });

@@ -252,18 +252,61 @@ fn log_change(previous: TimeSource, source: TimeSource) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::{Sender, channel};
+
+    use tracing::{Event, Subscriber};
+    use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
+
     use super::TimeSource::{Doubted, Peers, System, Unchecked};
     use super::*;
+    use crate::logging::Record;
 
     const DAY: i64 = 86_400_000;
+
+    fn at(ms: i64, offset: i64) -> Now {
+        Now { mono: Mono(0).plus_ms(ms.unsigned_abs()), wall: WallMs(ms + offset) }
+    }
+
+    struct LogLines(Sender<String>);
+
+    impl<S: Subscriber> Layer<S> for LogLines {
+        fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+            self.0.send(Record::of(event).to_string()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_single_node_logs_each_large_step_once() {
+        let (sender, lines) = channel();
+        let subscriber = tracing_subscriber::registry().with(LogLines(sender));
+        // With only one subscriber, `tracing` would cache that another test's thread has none.
+        let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+        let _guard = tracing::subscriber::set_default(subscriber);
+        let clocks = Clocks::default();
+        let doubted = Doubted { ahead_ms: DAY };
+
+        for (ms, offset, source, expected) in [
+            (0, DAY, System, None),
+            (1_000, DAY - 30_000, System, None),
+            (2_000, 0, System, Some(("WARN", "stepped by -86400 s event=clock_stepped"))),
+            (3_000, 0, System, None),
+            (4_000, DAY, doubted, Some(("WARN", "event=clock_skewed"))),
+            (3_603_999, DAY, doubted, None),
+            (3_604_000, DAY, System, Some(("INFO", "event=clock_accepted"))),
+        ] {
+            assert_eq!(clocks.evaluate(at(ms, offset), OtherBrokers::None), source, "at {ms} ms");
+
+            if let Some((level, ending)) = expected {
+                let line = lines.try_recv().unwrap();
+                assert!(line.starts_with(level) && line.ends_with(ending), "{line}");
+            }
+            assert_eq!(lines.try_recv().ok(), None, "at {ms} ms");
+        }
+    }
 
     #[test]
     fn a_node_that_starts_first_waits_for_the_clock_of_another() {
         let clocks = Clocks::default();
-        let at = |ms: i64, offset: i64| Now {
-            mono: Mono(0).plus_ms(ms.unsigned_abs()),
-            wall: WallMs(ms + offset),
-        };
 
         assert_eq!(clocks.evaluate(at(0, DAY), OtherBrokers::AllFenced), Unchecked);
         assert_eq!(clocks.evaluate(at(600_000, DAY), OtherBrokers::AllFenced), Unchecked);

@@ -625,6 +625,8 @@ pub(crate) fn list(path: &Path, details: Details) -> io::Result<Vec<DirEntry>> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(path)? {
         let entry = entry?;
+        crate::allocator::on_file_listed(entries.len());
+
         // The broker creates no names that are not UTF-8.
         let Ok(name) = entry.file_name().into_string() else {
             continue;

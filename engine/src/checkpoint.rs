@@ -32,8 +32,7 @@ pub use tracker::CheckpointTracker;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
-use crate::builder::NO_TIMESTAMP;
-use crate::segment::{IndexBytes, MaxTimestamp, Segment};
+use crate::segment::{IndexBytes, MaxTimestamp, Segment, UNKNOWN_TIMESTAMP};
 use crate::{Offset, crc};
 
 /// The magic bytes at the start of a shard checkpoint.
@@ -323,21 +322,18 @@ fn u32_at(header: &[u8; SHARD_CHECKPOINT_HEADER_BYTES], at: usize) -> u32 {
     u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
 }
 
-/// The placeholder for an unknown timestamp.
-const UNKNOWN: i64 = i64::MIN;
-
 impl SegmentCheckpoint {
     pub(crate) fn of(segment: &Segment, abort_count: u32) -> Self {
-        let max = segment.max_timestamp;
+        let max = segment.max_timestamp();
         Self {
             base_offset: segment.base_offset.0,
             bytes: segment.bytes,
             synced_bytes: segment.synced_bytes,
             offset_index_bytes: segment.offset_index.stored_bytes(),
             time_index_bytes: segment.time_index.stored_bytes(),
-            max_timestamp: max.map_or(UNKNOWN, |max| max.timestamp),
+            max_timestamp: max.map_or(UNKNOWN_TIMESTAMP, |max| max.timestamp),
             max_timestamp_offset: max.map_or(-1, |max| max.offset.0),
-            first_timestamp: segment.first_timestamp.unwrap_or(UNKNOWN),
+            first_timestamp: segment.first_timestamp().unwrap_or(UNKNOWN_TIMESTAMP),
             touched_ms: segment.touched_ms,
             abort_count,
         }
@@ -345,7 +341,7 @@ impl SegmentCheckpoint {
 
     /// Returns the largest timestamp, if it is known.
     pub(crate) fn max(&self) -> Option<MaxTimestamp> {
-        (self.max_timestamp != UNKNOWN).then_some(MaxTimestamp {
+        (self.max_timestamp != UNKNOWN_TIMESTAMP).then_some(MaxTimestamp {
             timestamp: self.max_timestamp,
             offset: Offset(self.max_timestamp_offset),
         })
@@ -353,7 +349,7 @@ impl SegmentCheckpoint {
 
     /// Returns the first batch's timestamp, if it is known.
     pub(crate) fn first(&self) -> Option<i64> {
-        (self.first_timestamp != UNKNOWN).then_some(self.first_timestamp)
+        (self.first_timestamp != UNKNOWN_TIMESTAMP).then_some(self.first_timestamp)
     }
 
     /// Creates the segment's in-memory state from the checkpoint, without verifying it.
@@ -362,11 +358,9 @@ impl SegmentCheckpoint {
         let base = Offset(self.base_offset);
         let mut segment = Segment::on_disk(base, self.bytes, indexes, self.touched_ms);
         segment.synced_bytes = self.synced_bytes.min(self.bytes);
-        segment.max_timestamp = self.max();
-        segment.first_timestamp = self.first();
+        segment.set_max_timestamp(self.max());
+        segment.set_first_timestamp(self.first());
         segment.abort_count = self.abort_count;
-        // A clean shutdown wrote the largest timestamp to the index. See `Log::close`.
-        segment.time_indexed = segment.max_timestamp.map_or(NO_TIMESTAMP, |max| max.timestamp);
         segment
     }
 }
@@ -384,7 +378,7 @@ mod tests {
             time_index_bytes: 12,
             max_timestamp: 1_700_000_000_000,
             max_timestamp_offset: 9,
-            first_timestamp: UNKNOWN,
+            first_timestamp: UNKNOWN_TIMESTAMP,
             touched_ms: 5,
             abort_count: 0,
         };

@@ -127,6 +127,8 @@ pub struct Log {
     epochs: StoredEpochs,
     /// Whether [`Log::begin_epoch`] started the current epoch, which is then kept without records.
     is_elected: bool,
+    /// Whether a compaction has left files that only a recovery of the whole directory handles.
+    has_interrupted_compaction: bool,
     snapshots: Snapshots,
     /// A pending truncation, which starts once no operation is in flight.
     pending_truncation: Option<PendingTruncation>,
@@ -218,6 +220,7 @@ impl Log {
             aborted: AbortedTxns::none(),
             epochs: StoredEpochs::default(),
             is_elected: false,
+            has_interrupted_compaction: false,
             snapshots: Snapshots::default(),
             pending_truncation: None,
             move_state: MoveState::No,

@@ -13,6 +13,7 @@
 
 pub(crate) mod list;
 mod reservation;
+mod working;
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +25,7 @@ use crate::builder::NO_TIMESTAMP;
 use crate::index::lookup::FoundEntries;
 use crate::index::search::{Entry, Query};
 use crate::index::{OffsetEntry, OffsetIndex, TimeEntry, TimeIndex};
-use crate::segment::reservation::Reservation;
+use crate::segment::working::WorkingState;
 
 /// Returns the name of a segment's `.log` file, which is its base offset in 20 digits.
 pub fn log_name(base_offset: Offset) -> String {
@@ -105,15 +106,15 @@ pub(crate) enum LazyFile {
     Closed,
     /// An open operation is in flight.
     Opening,
-    /// The file is open. Few are, so the box keeps a long list of segments small.
-    Open(Box<FileRef>),
+    /// The file is open.
+    Open(FileRef),
 }
 
 impl LazyFile {
     /// The file, if it is open.
     pub(crate) const fn get(&self) -> Option<&FileRef> {
         match self {
-            Self::Open(file) => Some(&**file),
+            Self::Open(file) => Some(file),
             Self::Closed | Self::Opening => None,
         }
     }
@@ -131,9 +132,14 @@ pub struct MaxTimestamp {
 impl MaxTimestamp {
     /// No record has a timestamp.
     pub const NONE: Self = Self { timestamp: NO_TIMESTAMP, offset: Offset(-1) };
+    const UNKNOWN: Self = Self { timestamp: UNKNOWN_TIMESTAMP, ..Self::NONE };
 }
 
-/// The in-memory state of one segment.
+/// The placeholder for an unknown timestamp, which is smaller than an `Option`.
+pub(crate) const UNKNOWN_TIMESTAMP: i64 = i64::MIN;
+
+/// The in-memory state of one segment. A node has a thousand for each terabyte, so fields that an
+/// unused one does not need belong in [`WorkingState`].
 #[derive(Debug)]
 pub(crate) struct Segment {
     /// The offset in the segment's file name. No batch in the segment starts below it.
@@ -144,40 +150,25 @@ pub(crate) struct Segment {
     pub(crate) synced_bytes: u64,
     /// Whether the file was truncated since its last sync, which also requires a sync.
     pub(crate) is_truncated: bool,
-    pub(crate) reservation: Reservation,
-    /// The largest timestamp, or `None` if it is unknown until the time index is read.
-    pub(crate) max_timestamp: Option<MaxTimestamp>,
-    /// The last timestamp added to the time index, or -1 if there is none.
-    pub(crate) time_indexed: i64,
-    /// The first batch's largest timestamp, if known. `segment.ms` measures the age from it.
-    pub(crate) first_timestamp: Option<i64>,
+    max_timestamp: MaxTimestamp,
+    first_timestamp: i64,
     /// The creation or modification time in Unix milliseconds.
     pub(crate) touched_ms: i64,
-    /// The `.log` file.
-    pub(crate) file: LazyFile,
     /// The offset index, stored in `.index`.
     pub(crate) offset_index: OffsetIndex,
     /// The time index, stored in `.timeindex`.
     pub(crate) time_index: TimeIndex,
-    /// Whether the indexes are being loaded or rebuilt.
-    pub(crate) is_loading: bool,
     /// Whether the segment is sealed but its index files are not known to be durable.
     pub(crate) is_index_unsynced: bool,
-    /// Whether an index flush is in flight.
-    pub(crate) is_flushing: bool,
-    /// Bytes appended since the last index entry.
-    pub(crate) unindexed_bytes: u64,
-    /// Whether the files lack their final names, so that the open file and the in-memory indexes
-    /// must not be released.
-    pub(crate) is_pinned: bool,
-    /// The first position at which data was found corrupt or missing. No read crosses it.
-    pub(crate) quarantined_from: Option<u64>,
     /// Whether the segment is quarantined because its whole file was removed or emptied.
     pub(crate) is_removed: bool,
     /// The running total of the earlier segments' lengths, which the list maintains.
     bytes_before: u64,
     /// The least number of entries that the segment's `.txnindex` must have.
     pub(crate) abort_count: u32,
+    /// Whether the segment had a `.txnindex` when the log was opened. Its entries may be uncounted.
+    pub(crate) had_txn_index: bool,
+    working: Option<Box<WorkingState>>,
 }
 
 impl Segment {
@@ -188,23 +179,17 @@ impl Segment {
             bytes: 0,
             synced_bytes: 0,
             is_truncated: false,
-            reservation: Reservation::default(),
-            max_timestamp: Some(MaxTimestamp::NONE),
-            time_indexed: NO_TIMESTAMP,
-            first_timestamp: None,
+            max_timestamp: MaxTimestamp::NONE,
+            first_timestamp: UNKNOWN_TIMESTAMP,
             touched_ms: now_ms,
-            file: LazyFile::Closed,
             offset_index: OffsetIndex::empty(),
             time_index: TimeIndex::empty(),
-            is_loading: false,
             is_index_unsynced: false,
-            is_flushing: false,
-            unindexed_bytes: 0,
-            is_pinned: false,
-            quarantined_from: None,
             is_removed: false,
             bytes_before: 0,
             abort_count: 0,
+            had_txn_index: false,
+            working: None,
         }
     }
 
@@ -218,11 +203,35 @@ impl Segment {
         Self {
             bytes,
             synced_bytes: bytes,
-            max_timestamp: None,
+            max_timestamp: MaxTimestamp::UNKNOWN,
             offset_index: OffsetIndex::stored(indexes.offsets),
             time_index: TimeIndex::stored(indexes.times),
             ..Self::empty(base_offset, modified_ms)
         }
+    }
+
+    /// Returns the largest timestamp, or `None` if it is unknown until the time index is read.
+    #[inline]
+    pub(crate) fn max_timestamp(&self) -> Option<MaxTimestamp> {
+        (self.max_timestamp.timestamp != UNKNOWN_TIMESTAMP).then_some(self.max_timestamp)
+    }
+
+    pub(crate) const fn set_max_timestamp(&mut self, max: Option<MaxTimestamp>) {
+        self.max_timestamp = match max {
+            None => MaxTimestamp::UNKNOWN,
+            // A corrupt time index may hold the placeholder, and must not be read again forever.
+            Some(max) if max.timestamp == UNKNOWN_TIMESTAMP => MaxTimestamp::NONE,
+            Some(max) => max,
+        };
+    }
+
+    /// Returns the first batch's largest timestamp, if known. `segment.ms` measures the age from it.
+    pub(crate) fn first_timestamp(&self) -> Option<i64> {
+        (self.first_timestamp != UNKNOWN_TIMESTAMP).then_some(self.first_timestamp)
+    }
+
+    pub(crate) fn set_first_timestamp(&mut self, timestamp: Option<i64>) {
+        self.first_timestamp = timestamp.unwrap_or(UNKNOWN_TIMESTAMP);
     }
 
     /// Returns the path of the segment's file with this suffix.
@@ -237,16 +246,16 @@ impl Segment {
     #[inline]
     pub(crate) fn add_batch(&mut self, batch: BatchHeader, interval_bytes: u32) {
         let last_offset = batch.last_offset();
-        let previous = self.max_timestamp.unwrap_or(MaxTimestamp::NONE);
+        let previous = self.max_timestamp().unwrap_or(MaxTimestamp::NONE);
         // A batch that compaction emptied still has the timestamp of its removed records.
         let max = if batch.max_timestamp > previous.timestamp && batch.record_count > 0 {
             MaxTimestamp { timestamp: batch.max_timestamp, offset: last_offset }
         } else {
             previous
         };
-        self.max_timestamp = Some(max);
+        self.max_timestamp = max;
         if self.bytes == 0 {
-            self.first_timestamp = Some(batch.max_timestamp);
+            self.first_timestamp = batch.max_timestamp;
         }
 
         if self.unindexed_bytes > u64::from(interval_bytes) {
@@ -264,7 +273,7 @@ impl Segment {
 
     /// Puts the largest timestamp so far into the time index, if it is not there.
     pub(crate) fn index_time(&mut self) {
-        let Some(max) = self.max_timestamp else { return };
+        let Some(max) = self.max_timestamp() else { return };
         if max.timestamp > self.time_indexed {
             self.time_index
                 .push(TimeEntry { timestamp: max.timestamp, relative: self.relative(max.offset) });
@@ -281,7 +290,7 @@ impl Segment {
     /// Returns the largest timestamp if it is known and at most `latest_ms`, and otherwise the
     /// modification time.
     pub(crate) fn newest_ms(&self, latest_ms: i64) -> i64 {
-        let largest = self.max_timestamp.map(|max| max.timestamp);
+        let largest = self.max_timestamp().map(|max| max.timestamp);
         largest.filter(|ms| (0..=latest_ms).contains(ms)).unwrap_or(self.touched_ms)
     }
 
@@ -305,14 +314,14 @@ impl Segment {
     }
 
     /// Returns whether the segment has an open file or index entries in memory.
-    pub(crate) const fn holds_resources(&self) -> bool {
+    pub(crate) fn holds_resources(&self) -> bool {
         self.file.get().is_some()
             || self.offset_index.holds_resources()
             || self.time_index.holds_resources()
     }
 
     /// Returns whether an operation on the segment's indexes, blocks or descriptor is in flight.
-    pub(crate) const fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.is_loading
             || self.is_flushing
             || self.reservation.is_busy()
@@ -320,7 +329,7 @@ impl Segment {
     }
 
     /// Returns whether the segment holds nothing and needs no work.
-    const fn is_at_rest(&self) -> bool {
+    fn is_at_rest(&self) -> bool {
         !(self.holds_resources()
             || self.is_busy()
             || self.is_unsynced()
@@ -329,8 +338,24 @@ impl Segment {
             || self.is_quarantined())
     }
 
-    pub(crate) const fn is_quarantined(&self) -> bool {
+    pub(crate) fn is_quarantined(&self) -> bool {
         self.quarantined_from.is_some()
+    }
+
+    /// Frees the working state of a sealed segment if it is at rest, and returns whether it is.
+    fn try_rest(&mut self) -> bool {
+        let is_at_rest = self.is_at_rest();
+        if is_at_rest && self.reservation.end() <= self.bytes {
+            self.working = None;
+        }
+        is_at_rest
+    }
+
+    /// Returns the heap memory in use, in bytes.
+    fn memory_bytes(&self) -> usize {
+        self.working.as_deref().map_or(0, size_of_val)
+            + self.offset_index.memory_bytes()
+            + self.time_index.memory_bytes()
     }
 
     /// Frees the indexes and closes the files of a sealed segment, as far as no work needs them.
@@ -371,6 +396,17 @@ pub(crate) struct IndexBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unused_segment_takes_112_bytes() {
+        let mut segment = Segment::empty(Offset(0), 0);
+        segment.is_loading = true;
+        assert!(!segment.try_rest() && segment.is_loading);
+
+        segment.is_loading = false;
+        assert!(segment.try_rest());
+        assert_eq!(size_of::<Segment>() + segment.memory_bytes(), 112);
+    }
 
     #[test]
     fn names_are_kafkas_and_parse_back() {

@@ -45,7 +45,8 @@ type Difference = (Vec<SegmentCheckpoint>, Vec<i64>);
 
 impl StoredSegments {
     pub(super) fn of(log: &Log) -> Self {
-        let segments: Vec<_> = log.segment_checkpoints().iter().map(Digest::of).collect();
+        let segments: Vec<_> =
+            log.segment_checkpoints().map(|segment| Digest::of(&segment)).collect();
         let total_bytes = segments.iter().map(|segment| segment.bytes).sum();
         Self { segments, total_bytes, working: sealed_working_set(log), sweep_at: 0 }
     }

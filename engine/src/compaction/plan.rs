@@ -66,7 +66,7 @@ impl Cleanable {
             dirty_bytes += segment.bytes;
             end = segment_end;
             // A segment without a known timestamp counts as very old.
-            earliest = earliest.min(segment.first_timestamp.unwrap_or(0).max(0));
+            earliest = earliest.min(segment.first_timestamp().unwrap_or(0).max(0));
         }
         if end == first_dirty {
             return None;

@@ -340,7 +340,7 @@ impl Target {
     /// Returns the finished segment with its file open.
     pub(super) fn into_segment(self) -> Segment {
         let mut segment = self.segment;
-        segment.file = self.file.map_or(LazyFile::Closed, |file| LazyFile::Open(Box::new(file)));
+        segment.file = self.file.map_or(LazyFile::Closed, LazyFile::Open);
         // Until the swap ends, the segment's final name still refers to the old file.
         segment.is_pinned = true;
         segment

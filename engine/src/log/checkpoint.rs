@@ -11,7 +11,7 @@ impl Log {
     /// Returns the state that a later startup needs to open this log without reading it.
     pub fn checkpoint(&self) -> PartitionCheckpoint {
         PartitionCheckpoint {
-            segments: self.segment_checkpoints(),
+            segments: self.segment_checkpoints().collect(),
             producers: self.written_producers(),
             ..PartitionCheckpoint::summary_of(self)
         }
@@ -29,14 +29,20 @@ impl Log {
         Some(state)
     }
 
-    /// Returns the summary and the number of the synced segments before the one with `offset`, if
-    /// they have records.
-    pub(super) fn summary_below(&self, offset: Offset) -> Option<(PartitionCheckpoint, usize)> {
+    /// Returns the number of the synced segments before the one with `offset`, or 0 if they have no
+    /// records.
+    pub(super) fn synced_count_below(&self, offset: Offset) -> usize {
         let count = self.segments.index_of(offset.min(self.recovery_point()));
+        if self.segments.base_at(count) > Some(self.offsets.log_start()) { count } else { 0 }
+    }
+
+    /// Returns the summary and the number of the segments that [`Self::synced_count_below`] counts.
+    pub(super) fn summary_below(&self, offset: Offset) -> Option<(PartitionCheckpoint, usize)> {
+        let count = self.synced_count_below(offset);
         let end = self.segments.base_at(count)?.0;
         let mut state = PartitionCheckpoint::summary_of(self);
         // The records of a compacted segment may end before the next segment begins.
-        if count == 0 || end <= state.log_start || !self.is_uncompacted() {
+        if count == 0 || !self.is_uncompacted() {
             return None;
         }
 
@@ -70,8 +76,9 @@ impl Log {
         Some((producer_snapshot::encode_entries(ids.len(), changed), removed.collect()))
     }
 
-    pub(crate) fn segment_checkpoints(&self) -> Vec<SegmentCheckpoint> {
-        self.segment_checkpoints_of(0..self.segments.len())
+    pub(crate) fn segment_checkpoints(&self) -> impl Iterator<Item = SegmentCheckpoint> {
+        let count = if self.directory.is_missing() { 0 } else { self.segments.len() };
+        (0..count).map(|index| self.segment_checkpoint(index))
     }
 
     pub(super) fn segment_checkpoints_of(&self, indexes: Range<usize>) -> Vec<SegmentCheckpoint> {

@@ -55,7 +55,7 @@ impl Log {
         // Batches are still queued only if the disk accepts no writes.
         self.abandon_appends(AppendError::NoSpace);
 
-        if self.segments.active().max_timestamp.is_some() {
+        if self.segments.active().max_timestamp().is_some() {
             self.segments.active_mut().index_time();
         }
         for base in self.segments.working_bases() {

@@ -109,6 +109,7 @@ impl Log {
     /// Discards the compaction state because the log has stopped.
     pub(crate) fn drop_compaction(&mut self) {
         if self.compaction.take().is_some() {
+            self.has_interrupted_compaction = true;
             self.events.push(LogEvent::Compaction(CompactionEvent::Cancelled));
         }
     }

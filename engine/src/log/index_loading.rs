@@ -25,7 +25,7 @@ impl Log {
     /// Starts loading both indexes of segment `index`. Waiting read jobs resume afterwards.
     pub(super) fn load_indexes<M>(&mut self, index: usize, ops: &mut Vec<Op<M>>) {
         let segment = &mut self.segments[index];
-        let is_loaded = segment.is_indexed() && segment.max_timestamp.is_some();
+        let is_loaded = segment.is_indexed() && segment.max_timestamp().is_some();
         if segment.is_loading || is_loaded || segment.is_flushing {
             return;
         }
@@ -90,9 +90,10 @@ impl Log {
     ) {
         if let Some(segment) = self.segments.find_mut(base) {
             segment.is_loading = false;
-            if segment.max_timestamp.is_none() {
-                segment.max_timestamp =
-                    Some(last.map_or(MaxTimestamp::NONE, |entry| entry_timestamp(segment, entry)));
+            if segment.max_timestamp().is_none() {
+                segment.set_max_timestamp(Some(
+                    last.map_or(MaxTimestamp::NONE, |entry| entry_timestamp(segment, entry)),
+                ));
                 segment.time_indexed = last.map_or(NO_TIMESTAMP, |entry| entry.timestamp);
             }
         }
@@ -227,10 +228,10 @@ impl Log {
         }
 
         // A search by timestamp must not skip the records that could not be read.
-        if segment.quarantined_from.is_none() || segment.max_timestamp.is_none() {
-            segment.max_timestamp = built.max_timestamp;
+        if segment.quarantined_from.is_none() || segment.max_timestamp().is_none() {
+            segment.set_max_timestamp(built.max_timestamp());
         }
-        segment.first_timestamp = segment.first_timestamp.or(built.first_timestamp);
+        segment.set_first_timestamp(segment.first_timestamp().or(built.first_timestamp()));
         segment.time_indexed = built.time_indexed;
         segment.offset_index = built.offset_index;
         segment.time_index = built.time_index;

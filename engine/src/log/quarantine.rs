@@ -88,7 +88,7 @@ impl Log {
             segment.synced_bytes = segment.bytes;
             segment.is_truncated = false;
             segment.is_removed = true;
-            segment.max_timestamp.get_or_insert(MaxTimestamp::NONE);
+            segment.set_max_timestamp(segment.max_timestamp().or(Some(MaxTimestamp::NONE)));
             self.drop_rebuild(base);
             self.fail_jobs_with(base, ReadError::Corrupt);
         } else if segment.quarantined_from == Some(0) {

@@ -205,6 +205,12 @@ impl Log {
         let mut segments = Vec::with_capacity(SegmentList::capacity_for(checkpoint.segments.len()));
         segments.extend(checkpoint.segments.iter().map(SegmentCheckpoint::to_segment));
         self.segments = SegmentList::from(segments);
+        let active = self.segments.active_mut();
+        // A clean shutdown wrote the largest timestamp to the index. See `Log::close`.
+        if let Some(max) = active.max_timestamp() {
+            active.time_indexed = max.timestamp;
+        }
+
         self.offsets = Offsets::from_checkpoint(checkpoint);
         self.snapshots.restore_stored_end(self.offsets.written());
 
@@ -233,6 +239,7 @@ impl Log {
         let is_compacted = self.spec.config.cleanup_compact;
         let mapped_to = if is_compacted { self.segments.active().base_offset } else { Offset(0) };
         self.compacted.restore_mapped_to(mapped_to);
+        self.has_interrupted_compaction = false;
         self.compacted.verify_deletions(&self.segments[..], self.offsets.log_end());
 
         self.tip = Tip::of(self.segments.active());
@@ -267,6 +274,13 @@ impl Log {
 
         if let Some(error) = outcome.exhausted() {
             self.report_exhausted("opening the log", error);
+            recovery.restart_later();
+        }
+        // Truncating a compressed segment needs space for the records that remain in it.
+        if let (Step::Ended, Outcome::Done(Err(error))) = (step, &outcome)
+            && error.kind == IoErrorKind::NoSpace
+            && recovery.opening.truncated_at.is_some()
+        {
             recovery.restart_later();
         }
         if recovery.is_abandoned() {
@@ -374,6 +388,7 @@ impl Recovery {
         for offset in listing::snapshots(entries).filter(|offset| !log.segments.has(*offset)) {
             log.snapshots.restore_loose(offset);
         }
+        log.segments.mark_txn_indexes(entries);
         let has_aborts = entries.iter().any(|entry| entry.name.ends_with(TXN_INDEX_SUFFIX))
             || log.segments.iter().any(|segment| segment.abort_count > 0);
         log.aborted.end_recovery(has_aborts, self.opening.is_clean);

@@ -103,7 +103,7 @@ impl Log {
         self.unload_unused_aborted();
         self.seal_active(ops);
         let mut segment = Segment::empty(base, now.wall.0);
-        segment.file = LazyFile::Open(Box::new(file));
+        segment.file = LazyFile::Open(file);
         self.segments.push(segment);
 
         self.pacing.on_switched();
@@ -266,7 +266,7 @@ impl Log {
         segment.file = LazyFile::Closed;
         match result {
             Ok((file, length)) if length == segment.bytes => {
-                segment.file = LazyFile::Open(Box::new(file));
+                segment.file = LazyFile::Open(file);
                 if is_active && length == 0 {
                     // The file may have just been created, so its directory entry is not durable.
                     self.sync.mark_directory_dirty();
@@ -279,7 +279,7 @@ impl Log {
             Ok((file, length)) if !is_active || is_end_known && length < segment.bytes => {
                 // Extra data after the batches is never read, and missing data is not served.
                 let bytes = segment.bytes;
-                segment.file = LazyFile::Open(Box::new(file));
+                segment.file = LazyFile::Open(file);
                 if length < bytes {
                     self.quarantine(base, length, "the file was shortened");
                 }

@@ -122,7 +122,7 @@ pub(crate) enum TxnIndexStep {
 struct Loading {
     /// The base offsets of the segments whose files are loaded.
     bases: Range<Offset>,
-    /// Whether a listing has shown which files exist. Otherwise each segment's file is tried.
+    /// Whether a listing has shown which files exist. Otherwise a missing file is expected.
     is_listed: bool,
     /// The segments whose files remain to be read, in reverse order.
     unread: Vec<Offset>,

@@ -8,10 +8,10 @@ use std::cmp::Reverse;
 use std::ops::{Deref, Index, IndexMut, Range, RangeBounds};
 use std::slice::{IterMut, SliceIndex};
 
-use millrace_io::Mono;
+use millrace_io::{DirEntry, Mono};
 
 use crate::Offset;
-use crate::segment::{LazyFile, Segment};
+use crate::segment::{LazyFile, Segment, TXN_INDEX_SUFFIX, parse_file_name};
 
 /// A sealed segment is released once it has not been read for this many milliseconds.
 const UNUSED_MS: u64 = 5_000;
@@ -130,6 +130,17 @@ impl SegmentList {
         count_below(bases.start)..count_below(bases.end)
     }
 
+    /// Records which segments have a `.txnindex` in a listing of the log's directory.
+    pub(crate) fn mark_txn_indexes(&mut self, entries: &[DirEntry]) {
+        for entry in entries.iter().filter(|entry| !entry.is_dir) {
+            if let Some((base, TXN_INDEX_SUFFIX)) = parse_file_name(&entry.name)
+                && let Some(index) = self.position(base)
+            {
+                self.segments[index].had_txn_index = true;
+            }
+        }
+    }
+
     /// Visits the segments from index `first` on, which puts them into the working set.
     pub(crate) fn iter_mut_from(&mut self, first: usize) -> IterMut<'_, Segment> {
         self.members.retain(|member| member.index < first);
@@ -204,7 +215,7 @@ impl SegmentList {
 
     /// Removes the segments that are at rest from the working set.
     pub(crate) fn shrink_working_set(&mut self) {
-        self.members.retain(|member| !self.segments[member.index].is_at_rest());
+        self.members.retain(|member| !self.segments[member.index].try_rest());
         self.members.shrink_to(2 * self.members.len());
     }
 
@@ -233,8 +244,11 @@ impl SegmentList {
     /// Returns the largest timestamp up to each of the leading sealed segments, as far as known.
     pub(crate) fn running_max(&mut self) -> &[i64] {
         let sealed = self.segments.len().saturating_sub(1);
+        if self.running_max.capacity() < sealed {
+            self.running_max.reserve_exact(Self::capacity_for(sealed) - self.running_max.len());
+        }
         for segment in &self.segments[self.running_max.len()..sealed] {
-            let Some(max) = segment.max_timestamp else { break };
+            let Some(max) = segment.max_timestamp() else { break };
             let earlier = self.running_max.last().copied().unwrap_or(i64::MIN);
             self.running_max.push(earlier.max(max.timestamp));
         }
@@ -243,10 +257,7 @@ impl SegmentList {
 
     /// Returns the heap memory of the list and the indexes, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let index_bytes = |segment: &Segment| {
-            segment.offset_index.memory_bytes() + segment.time_index.memory_bytes()
-        };
-        self.working_set().map(index_bytes).sum::<usize>()
+        self.working_set().map(Segment::memory_bytes).sum::<usize>()
             + self.segments.capacity() * size_of::<Segment>()
             + self.members.capacity() * size_of::<Member>()
             + self.running_max.capacity() * size_of::<i64>()
@@ -296,7 +307,7 @@ impl SegmentList {
         }
         self.running_max.truncate(self.segments.len().saturating_sub(1));
         // The maxima remain valid unless a removed segment was newer than the first one.
-        let first = self.segments.first().and_then(|first| first.max_timestamp);
+        let first = self.segments.first().and_then(Segment::max_timestamp);
         if self.running_max.first().copied() != first.map(|max| max.timestamp) {
             self.running_max.clear();
         }
@@ -323,7 +334,9 @@ impl SegmentList {
 
     pub(crate) fn close_files(&mut self) {
         self.update_working_set(|segment| {
-            segment.file = LazyFile::Closed;
+            if let Some(working) = &mut segment.working {
+                working.file = LazyFile::Closed;
+            }
             segment.offset_index.close_file();
         });
     }
@@ -340,7 +353,7 @@ impl SegmentList {
             assert_eq!(self.bytes_from(index), bytes, "the total length is current");
             bytes -= segment.bytes;
 
-            largest = largest.max(segment.max_timestamp.map(|max| max.timestamp));
+            largest = largest.max(segment.max_timestamp().map(|max| max.timestamp));
             let stored = self.running_max.get(index).copied();
             assert!(stored.is_none() || stored == largest, "the running maximum is current");
         }

@@ -1,7 +1,7 @@
 //! Tracks the blocks that are preallocated after the end of a segment's file.
 
 /// The preallocated blocks of one segment.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Reservation {
     /// The file position at which the preallocated blocks end, or 0 if there are none.
     end: u64,
@@ -15,6 +15,9 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
+    pub(super) const NONE: Self =
+        Self { end: 0, guaranteed_from: 0, is_reserving: false, is_trimming: false };
+
     pub(crate) const fn end(&self) -> u64 {
         self.end
     }

@@ -4,7 +4,7 @@ use millrace_engine::{LogConfig, Offset, Opening, ReadOutcome, TxnOutcome};
 use millrace_world::Rng;
 
 use crate::TIMESTAMP;
-use crate::compaction::{compact, compacted, put};
+use crate::compaction::{compact, compacted, limits, put};
 use crate::rig::{Rig, base_offset_of, batch, small_segments};
 use crate::transactions::{committed_entries, in_transaction, marker};
 
@@ -232,6 +232,92 @@ fn committed_read_lists_no_directory_of_a_log_without_aborts() {
 
     rig.skips_aborted = true;
     assert_eq!((rig.read(0, 1), rig.listings), (Ok(vec![0]), 0));
+}
+
+#[test]
+fn committed_read_of_old_segments_reads_only_the_existing_transaction_indexes() {
+    let restart_without_counts = |rig: &mut Rig| {
+        let mut checkpoint = rig.close();
+        for segment in &mut checkpoint.segments {
+            segment.abort_count = 0;
+        }
+        rig.kill();
+        rig.reopen(Opening { is_clean: true, checkpoint: Some(checkpoint), ..Opening::default() });
+    };
+    let restart_without_checkpoint = |rig: &mut Rig| {
+        let recovery_point = Offset(rig.close().written);
+        rig.kill();
+        rig.reopen(Opening { is_clean: true, recovery_point, ..Opening::default() });
+    };
+    let histories: [fn(&mut Rig); 5] =
+        [|_| {}, restart_cleanly, reopen, restart_without_counts, restart_without_checkpoint];
+
+    for history in histories {
+        let mut rig = Rig::new(small_segments());
+        for _ in 0..2 {
+            append_aborts(&mut rig, 1);
+            for _ in 0..60 {
+                put(&mut rig, "key", Some(&"x".repeat(1100)));
+            }
+        }
+        history(&mut rig);
+        rig.advance_high_watermark();
+        rig.run_for_ms(120_000);
+        assert_eq!(rig.log.aborted_transactions(), None);
+
+        rig.listings = 0;
+        rig.whole_reads = 0;
+        rig.skips_aborted = true;
+        assert_eq!((rig.read(0, 1), rig.listings), (Ok(vec![0]), 0));
+        // The others are the first segment's two indexes, and the last segment's missing file.
+        assert!(rig.whole_reads <= 2 + 3, "{}", rig.whole_reads);
+        assert_eq!(committed_entries(&mut rig, 0, 1 << 20).len(), 2 * 61);
+    }
+}
+
+#[test]
+fn truncation_of_a_compacted_log_lists_the_directory_only_if_it_reaches_compacted_segments() {
+    let mut rig = Rig::new(compacted());
+    for key in (0..400).map(|index| index / 2) {
+        put(&mut rig, &key.to_string(), Some(&"x".repeat(100)));
+    }
+    compact(&mut rig).unwrap();
+    for _ in 0..100 {
+        put(&mut rig, "new", Some(&"x".repeat(100)));
+    }
+    rig.run_for_ms(120_000);
+    let mut expected = rig.read_all(0, 1 << 20);
+
+    for (end, is_listed) in [(450, false), (200, true)] {
+        rig.listings = 0;
+        rig.truncate_to(end);
+        assert_eq!((rig.log.log_end_offset(), rig.listings > 0), (Offset(end), is_listed));
+
+        expected.retain(|offset| *offset < end);
+        assert_eq!(rig.read_all(0, 1 << 20), expected);
+        reopen(&mut rig);
+        assert_eq!(rig.read_all(0, 1 << 20), expected);
+    }
+}
+
+#[test]
+fn truncation_at_any_step_of_a_compaction_leaves_none_of_its_files() {
+    for turns in 0..80 {
+        let mut rig = Rig::new(compacted());
+        for key in (0..100).map(|index| index / 2) {
+            put(&mut rig, &key.to_string(), Some(&"x".repeat(100)));
+        }
+        rig.run_for_ms(120_000);
+        assert!(rig.begin_compaction(limits()));
+        rig.run_compaction(turns);
+
+        rig.truncate_to(99);
+        for suffix in [".cleaned", ".swap"] {
+            assert!(rig.names_ending_with(suffix).is_empty(), "{suffix} after {turns} turns");
+        }
+        let offsets = rig.read_all(0, 1 << 20);
+        assert!((1..99).step_by(2).all(|offset| offsets.contains(&offset)), "{turns} turns");
+    }
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl Log {
         index: usize,
         ops: &mut Vec<Op<M>>,
     ) -> Option<MaxTimestamp> {
-        let max_timestamp = self.segments[index].max_timestamp;
+        let max_timestamp = self.segments[index].max_timestamp();
         if max_timestamp.is_none() {
             self.begin_lookup(index, Query::Time(i64::MAX), Requester::MaxTimestamp, ops);
         }

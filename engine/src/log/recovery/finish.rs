@@ -94,7 +94,7 @@ impl Recovery {
             Some(TailTruncated { segment: segment.base_offset, position, bytes, records, reason });
 
         if let Some(file) = scan.file.take() {
-            segment.file = LazyFile::Open(Box::new(file.clone()));
+            segment.file = LazyFile::Open(file.clone());
             segment.is_truncated = true;
             scan.contents.set_file_length(segment.base_offset, position);
             log.submit_recovery_op(Step::Ended, ops, |token| Op::Truncate {
@@ -170,7 +170,8 @@ impl Recovery {
             // A crashed process may have preallocated blocks, which are freed when the log is idle.
             let active = log.segments.active_mut();
             // Their extent is unknown, but any end beyond the data causes that trim.
-            active.reservation.assume_until(active.bytes + 1);
+            let end = active.bytes + 1;
+            active.reservation.assume_until(end);
             active.reservation.revoke_guarantee();
         }
 

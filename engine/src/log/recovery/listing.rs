@@ -97,6 +97,7 @@ impl Recovery {
             || !self.report.losses.is_empty();
 
         log.segments = self.listed_segments(entries);
+        log.segments.mark_txn_indexes(entries);
         let mut log_start = self.opening.log_start;
         if let Some(checkpoint) = &self.opening.checkpoint {
             log_start = log_start.max(Offset(checkpoint.log_start));
@@ -269,8 +270,8 @@ impl Recovery {
             if let Some(checkpoint) = self.checkpointed_segment(base).or(untouched)
                 && checkpoint.bytes == entry.length
             {
-                segment.max_timestamp = checkpoint.max();
-                segment.first_timestamp = checkpoint.first();
+                segment.set_max_timestamp(checkpoint.max());
+                segment.set_first_timestamp(checkpoint.first());
             }
 
             segments.push(segment);

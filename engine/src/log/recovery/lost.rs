@@ -180,7 +180,7 @@ impl Recovery {
             segment.synced_bytes = loss.expected_bytes;
             segment.is_removed = loss.found_bytes == 0;
             if let Some(recorded) = inventory.segment(loss.base) {
-                segment.max_timestamp = recorded.max();
+                segment.set_max_timestamp(recorded.max());
                 segment.touched_ms = recorded.touched_ms;
             }
             log.quarantine(loss.base, loss.found_bytes, "the file was shortened or removed");
@@ -214,12 +214,12 @@ impl Recovery {
             && self.opening.other_replicas != OtherReplicas::None;
         let recovered = &log.segments[self.kept_count()..];
         let timestamps =
-            recovered.iter().filter_map(|segment| Some(segment.max_timestamp?.timestamp));
+            recovered.iter().filter_map(|segment| Some(segment.max_timestamp()?.timestamp));
         let newest_ms = timestamps.max().filter(|ms| distrusts_file_times && *ms >= 0);
 
         for segment in log.segments.iter_mut_from(self.kept_count()) {
             // Retention needs the file's time for a segment without timestamps.
-            let has_timestamps = segment.max_timestamp.is_some_and(|max| max.timestamp >= 0);
+            let has_timestamps = segment.max_timestamp().is_some_and(|max| max.timestamp >= 0);
             let record_ms = if has_timestamps || segment.bytes == 0 { newest_ms } else { None };
             let modified_ms = self.previous.modified_ms.into_iter().chain(record_ms).min();
 

@@ -2,7 +2,8 @@
 //!
 //! A truncation *keeps* the synced segments below its offset as they are, and recovers only the
 //! rest, which it knows without a listing. Its cost therefore does not depend on the log's length.
-//! If that knowledge is in doubt, or a file contradicts it, the whole directory is recovered.
+//! If that knowledge is in doubt, or a file contradicts it, the whole directory is recovered. That
+//! includes a damaged log, whose losses are derived from its files, and an interrupted compaction.
 
 use millrace_io::Op;
 
@@ -46,9 +47,8 @@ impl Log {
 
     /// Describes the current state, without the segments that a truncation may keep.
     fn take_previous(&mut self, opening: &Opening) -> Previous {
-        let (untouched, kept_count) =
-            opening.truncated_at.and_then(|end| self.summary_below(end)).unzip();
-        let kept_count = kept_count.unwrap_or(0);
+        let untouched = opening.truncated_at.and_then(|end| Some(self.summary_below(end)?.0));
+        let kept_count = opening.truncated_at.map_or(0, |end| self.synced_count_below(end));
 
         let mut inventory = Inventory {
             segments: self.segment_checkpoints_of(kept_count..self.segments.len()),
@@ -79,7 +79,9 @@ impl Log {
         let is_certain = kept_count > 0
             && self.storage == Storage::Healthy
             && !self.next_segment.is_pending()
-            && self.compacted.superseding_end() == Offset(0)
+            && !self.is_compacting()
+            && !self.has_interrupted_compaction
+            && self.compacted.superseding_end() <= tail[0].base_offset
             && !self.segments.working_set().any(is_irregular)
             && tail.iter().all(|segment| segment.bytes > 0);
         if !is_certain {

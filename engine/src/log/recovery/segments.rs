@@ -102,8 +102,8 @@ impl Recovery {
         {
             max = checkpointed;
         }
-        segment.max_timestamp = Some(max);
-        segment.first_timestamp = checkpoint.as_ref().and_then(SegmentCheckpoint::first);
+        segment.set_max_timestamp(Some(max));
+        segment.set_first_timestamp(checkpoint.as_ref().and_then(SegmentCheckpoint::first));
 
         let position = last_offset_entry.map_or(0, |entry| u64::from(entry.position));
         self.open_for_scan(log, contents, first, index, position, ops)
@@ -337,7 +337,7 @@ impl Recovery {
         ops: &mut Vec<Op<M>>,
     ) -> Progress {
         log.segments[scan.index].file = match scan.file.take() {
-            Some(file) => LazyFile::Open(Box::new(file)),
+            Some(file) => LazyFile::Open(file),
             None => LazyFile::Closed,
         };
         let Some(next) = log.segments.base_at(scan.index + 1) else {
@@ -373,8 +373,8 @@ impl Recovery {
         segment.bytes = scan.contents.file_length(segment.base_offset).unwrap_or(0);
         segment.offset_index = OffsetIndex::empty();
         segment.time_index = TimeIndex::empty();
-        segment.max_timestamp = Some(MaxTimestamp::NONE);
-        segment.first_timestamp = None;
+        segment.set_max_timestamp(Some(MaxTimestamp::NONE));
+        segment.set_first_timestamp(None);
         segment.time_indexed = NO_TIMESTAMP;
         self.open_for_scan(log, scan.contents, scan.first, scan.index, 0, ops)
     }

@@ -20,11 +20,11 @@ pub(crate) struct Tip {
 
 impl Tip {
     /// Returns the tip of a log that has no unwritten batches.
-    pub(crate) const fn of(active: &Segment) -> Self {
+    pub(crate) fn of(active: &Segment) -> Self {
         Self {
             base: active.base_offset,
             bytes: active.bytes,
-            first_timestamp: active.first_timestamp,
+            first_timestamp: active.first_timestamp(),
             created_ms: active.touched_ms,
             added_batches: 0,
         }

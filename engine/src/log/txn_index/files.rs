@@ -26,7 +26,7 @@ pub(crate) const FILE_BYTES_MAX: u32 = 1 << 30;
 /// The number of consecutive failed loads after which a log with a waiting write fails.
 const LOAD_FAILURES_MAX: u8 = 8;
 
-/// The most segments whose files are tried without a listing of the directory.
+/// The most segments whose files are all tried, whether or not they are known to exist.
 const UNLISTED_SEGMENTS_MAX: usize = 16;
 
 /// Returns the base offsets of the segments with a non-empty index file, in descending order.
@@ -159,20 +159,42 @@ impl Log {
         let first = if self.is_uncompacted() { self.segments.index_of(from) } else { 0 };
         let start = if first == 0 { Offset(0) } else { self.segments[first].base_offset };
         let bases = start..self.aborted.loaded_from;
-        let segments = &self.segments[self.segments.starting_within(&bases)];
-        let is_listed = first == 0 || segments.len() > UNLISTED_SEGMENTS_MAX;
-        let mut loading = Loading { bases, is_listed, ..Loading::default() };
+        let unread = self.possible_txn_indexes(&bases).unwrap_or_default();
 
-        if is_listed {
+        if let Some(base) = unread.last() {
+            self.read_txn_index(*base, ops);
+        } else {
             let path = self.spec.dir.clone();
             let token = self.in_flight_ops.register(Pending::TxnIndex(TxnIndexStep::Listed));
             ops.push(Op::List { token, path, details: Details::WithSuffix(TXN_INDEX_SUFFIX) });
-        } else {
-            loading.unread = segments.iter().rev().map(|segment| segment.base_offset).collect();
-            self.read_txn_index(start, ops);
         }
+
+        let loading = Loading { bases, is_listed: unread.is_empty(), unread, ..Loading::default() };
         self.aborted.loading = Some(Box::new(loading));
         false
+    }
+
+    /// Returns those of `bases` whose index files are tried, in descending order, or `None` if the
+    /// directory must be listed.
+    fn possible_txn_indexes(&self, bases: &Range<Offset>) -> Option<Vec<Offset>> {
+        let indexes = self.segments.starting_within(bases);
+        let base_of = |index: usize| self.segments[index].base_offset;
+        if indexes.start > 0 && indexes.len() <= UNLISTED_SEGMENTS_MAX {
+            return Some(indexes.rev().map(base_of).collect());
+        }
+
+        // Compaction replaces files during the load, and a recovery has yet to count the entries.
+        let is_compacted = !self.is_uncompacted() || self.compacted.superseding_end() > Offset(0);
+        if is_compacted || self.aborted.needs_repair {
+            return None;
+        }
+
+        // The last file is always tried, because only a completion ends the load.
+        let end = indexes.end;
+        let may_exist = |index: &usize| {
+            self.segments[*index].had_txn_index || self.abort_count(*index) > 0 || index + 1 == end
+        };
+        Some(indexes.rev().filter(may_exist).map(base_of).collect())
     }
 
     fn read_txn_index<M>(&mut self, base: Offset, ops: &mut Vec<Op<M>>) {

@@ -17,6 +17,7 @@ mod bench;
 mod cli;
 mod cluster;
 mod compaction;
+mod compressed_segments;
 mod connections;
 mod corpus;
 mod corrupt;

@@ -33,6 +33,7 @@ IDLE_SECONDS = int(os.environ.get("AGED_IDLE_SECONDS", "60"))
 TERABYTES = [float(size) for size in os.environ.get("AGED_TERABYTES", "1 10").split()]
 LINES_PER_SECOND = int(os.environ.get("AGED_LINES_PER_SECOND", "500"))
 FAULTS = os.environ.get("AGED_FAULTS", "disk clock restarts").split()
+IS_COMPRESSED = os.environ.get("AGED_COMPRESSION") == "zstd"
 RESULTS = Path(os.environ.get("AGED_RESULTS", f"{INTEROP}/../../target/aged")).resolve()
 
 TOPIC = "logs"
@@ -47,7 +48,7 @@ SHORT_DISK_PERCENT = 88
 RATIO_MAX = 1.2
 # Idle nodes write so little that a few pages would decide the ratio.
 IDLE_BYTES_PER_SECOND_MIN = 1000
-NODE_SETTINGS = {
+NODE_SETTINGS: dict[str, object] = {
     "millrace.shards": 2,
     "millrace.retention.disk.percent": DISK_PERCENT,
     # The scrub would report the unwritten blocks.
@@ -55,6 +56,8 @@ NODE_SETTINGS = {
     "log.retention.check.interval.ms": 5000,
     "log.initial.task.delay.ms": 0,
 }
+if IS_COMPRESSED:
+    NODE_SETTINGS |= {"millrace.segment.compression": "zstd", "millrace.segment.compression.lag.ms": 0}
 TOPIC_SETTINGS = {"segment_bytes": 8 << 20, "retention_ms": -1}
 
 
@@ -88,7 +91,7 @@ class Job:
         self.nodes = [self.cluster.node() for _ in range(3)]
         self.clock_file = Path(self.cluster.folder, "clock")
 
-        self.history = History(TOPIC, PARTITIONS, self.bytes, b"\n".join(lines))
+        self.history = History(TOPIC, PARTITIONS, self.bytes, b"\n".join(lines), IS_COMPRESSED)
         segments = self.history.segments
         ports = [node.port for node in self.nodes]
         self.replays = [Replay(self.history, reader % PARTITIONS, segments * (READERS + reader) // (2 * READERS), ports)
@@ -320,8 +323,10 @@ class Job:
         # Only the node with the foreign file may have given up more.
         for node in self.nodes[1:]:
             logs = Path(node.data).glob(f"{TOPIC}-*")
-            first = [min(int(path.stem) for path in log.glob("*.log")) for log in logs]
+            first = [min(int(path.name[:20]) for path in log.glob("*.log")) for log in logs]
             self.checks.equal(f"the first segments of {node.address}", first, [start] * PARTITIONS)
+            if IS_COMPRESSED:
+                self.checks.true("new segments are compressed", node.metric("segment_compression_saved_bytes") > 0)
 
     def measure(self) -> None:
         # The syncs and checkpoints that the load has caused come first.

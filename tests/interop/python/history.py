@@ -43,8 +43,9 @@ def allocate(path: str | Path, size: int, content: bytes = b"") -> None:
 class History:
     """The old segments of a topic. They have 1 GiB each and one record per batch, and all partitions are alike."""
 
-    def __init__(self, topic: str, partitions: int, total_bytes: float, text: bytes) -> None:
+    def __init__(self, topic: str, partitions: int, total_bytes: float, text: bytes, is_compressed: bool) -> None:
         self.topic = topic
+        self.is_compressed = is_compressed
         self.partitions = partitions
         self.written_ms = int(time.time() * 1000) - DAY_MS
 
@@ -88,7 +89,11 @@ class History:
             base = number * self.segment_offsets
             stem = f"{directory}/{base:020}"
             allocate(f"{stem}.log", self.segment_bytes, self.batches(base, WRITTEN_BATCHES if base in replayed else 0))
-            os.utime(f"{stem}.log", (self.written_ms / 1000 - self.segments + number,) * 2)
+            modified_ms = self.written_ms - (self.segments - number) * 1000
+            os.utime(f"{stem}.log", (modified_ms / 1000,) * 2)
+            # The last segment is read when the log opens, and the replayed ones must stay readable.
+            if self.is_compressed and base not in replayed and number < self.segments - 1:
+                os.rename(f"{stem}.log", f"{stem}-{self.segment_bytes}-{modified_ms}.zstd.log")
 
             reflink(templates / "offsets", f"{stem}.index")
             if number < len(expiring_ms):
@@ -101,6 +106,8 @@ class History:
         active.write_bytes(self.batches(self.end - 1, 1))
         no_producers = bytes(4)
         active.with_suffix(".snapshot").write_bytes(struct.pack(">hI", 1, calc_crc32c(no_producers)) + no_producers)
+        if self.is_compressed:
+            (directory / "incompressible-offsets").write_text(f"0 {self.end - 1}\n")
         (directory / "leader-epoch-checkpoint").write_text("0\n1\n0 0\n")
 
 

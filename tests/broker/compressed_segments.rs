@@ -1,0 +1,314 @@
+//! Compressed segments give their original records, whatever happens to the node or its disk.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use millrace_engine::{BatchIter, ProducerStamp, RecordIter};
+use millrace_net::ErrorCode;
+use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
+
+use crate::full_disk::occupy;
+use crate::log_dirs::Dirs;
+use crate::moves::move_request;
+use crate::support::replicas::{self, TOPIC};
+use crate::support::{
+    Broker, Filesystem, MILLRACE, Resource, Volume, backends, batch, file_names, new_boot,
+    wait_until, with_settings,
+};
+
+const SETTING: &str = "millrace.segment.compression";
+const SETTINGS: [&str; 4] = [
+    "millrace.segment.compression=zstd",
+    "millrace.segment.compression.lag.ms=0",
+    "log.segment.bytes=3100000",
+    "millrace.shards=2",
+];
+/// Each batch has one record. Ten make a block, and thirty a segment.
+const VALUE_BYTES: usize = 100_000;
+
+/// Returns a value of which a tenth does not compress.
+fn value_at(offset: i64) -> Vec<u8> {
+    noise(offset, VALUE_BYTES / 10).repeat(10)
+}
+
+fn noise(seed: i64, bytes: usize) -> Vec<u8> {
+    let mut random = millrace_replication::random::Random::new(seed as u64);
+    (0..bytes / 8).flat_map(|_| random.u64().to_be_bytes()).collect()
+}
+
+fn start(dir: &Path, arguments: &[&str]) -> Broker {
+    Broker::start(dir, &with_settings(arguments, &SETTINGS))
+}
+
+fn append(broker: &Broker, offsets: std::ops::Range<i64>) {
+    let mut connection = broker.connect();
+    for offset in offsets {
+        connection.append_with_retries(
+            TOPIC,
+            0,
+            &batch(ProducerStamp::default(), [value_at(offset)]),
+        );
+    }
+}
+
+/// Checks the records of one fetch, and returns the next offset or the error code.
+fn fetch(broker: &Broker, mut offset: i64) -> Result<i64, i16> {
+    let response = broker.connect().fetch(TOPIC, 0, offset).unwrap();
+    for view in BatchIter::new(&response.records.unwrap_or_default()) {
+        assert!(view.has_valid_crc() && view.header.base_offset.0 == offset, "offset {offset}");
+        let record = RecordIter::new(view.records(), 1).next().unwrap().unwrap();
+        assert!(record.value.unwrap() == value_at(offset), "offset {offset}");
+        offset += 1;
+    }
+    if response.error_code == 0 { Ok(offset) } else { Err(response.error_code) }
+}
+
+/// Checks all records from an offset on, and returns their end.
+fn read_from(broker: &Broker, mut offset: i64) -> i64 {
+    loop {
+        let next = fetch(broker, offset).unwrap();
+        if next == offset {
+            return offset;
+        }
+        offset = next;
+    }
+}
+
+fn files(log_dir: &Path, suffix: &str) -> Vec<PathBuf> {
+    let dir = log_dir.join(format!("{TOPIC}-0"));
+    let names = if dir.exists() { file_names(&dir) } else { Vec::new() };
+    names.iter().filter(|name| name.ends_with(suffix)).map(|name| dir.join(name)).collect()
+}
+
+/// Waits until all segments but the active one are compressed, and returns their files.
+fn await_compressed(log_dir: &Path) -> Vec<PathBuf> {
+    wait_until("the closed segments are compressed", || {
+        files(log_dir, ".zstd.log").len() + 1 == files(log_dir, ".log").len()
+    });
+    files(log_dir, ".zstd.log")
+}
+
+/// Starts a broker with three compressed segments, and ten records after them.
+fn start_filled(dir: &Path, arguments: &[&str]) -> Broker {
+    let broker = start(dir, arguments);
+    broker.connect().create_topic(TOPIC, 1, &[]);
+    append(&broker, 0..100);
+    assert_eq!(await_compressed(dir).len(), 3);
+    broker
+}
+
+fn edit(file: &Path, change: fn(&mut Vec<u8>)) {
+    let mut bytes = fs::read(file).unwrap();
+    change(&mut bytes);
+    fs::write(file, bytes).unwrap();
+}
+
+fn corrupt_middle_block(file: &Path) {
+    edit(file, |bytes| {
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+    });
+}
+
+#[test]
+fn sizes_count_stored_bytes_and_retention_counts_original_bytes() {
+    let dir = tempfile::tempdir().unwrap();
+    let eager = ["log.initial.task.delay.ms=0", "log.retention.check.interval.ms=100"];
+    let broker = start_filled(dir.path(), &with_settings(&[], &eager));
+    let mut connection = broker.connect();
+
+    let stored: u64 =
+        files(dir.path(), ".log").iter().map(|file| file.metadata().unwrap().len()).sum();
+    assert!(stored < 2_000_000, "{stored}");
+    wait_until("DescribeLogDirs has the size of the files", || {
+        let response = connection.request(&DescribeLogDirsRequest { topics: None }, 5).unwrap();
+        response.results[0].topics[0].partitions[0].partition_size == stored as i64
+    });
+
+    connection.set_configs(Resource::Topic(TOPIC), &[("retention.bytes", Some("4000000"))]);
+    wait_until("two segments are deleted", || files(dir.path(), ".log").len() == 2);
+    assert_eq!(fetch(&broker, 59), Err(ErrorCode::OffsetOutOfRange.code()));
+    assert_eq!(read_from(&broker, 60), 100);
+}
+
+#[test]
+fn a_recovery_without_checkpoints_or_indexes_expands_no_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let durable = ["--set", "millrace.durability=every-batch"];
+    start_filled(dir.path(), &durable).kill();
+
+    let compressed = files(dir.path(), ".zstd.log");
+    let names = file_names(dir.path()).into_iter().filter(|name| name.contains("checkpoint"));
+    for file in names.map(|name| dir.path().join(name)).chain(files(dir.path(), "index")) {
+        fs::remove_file(file).unwrap();
+    }
+
+    // Without the setting, an expanded segment would stay that way.
+    let broker = Broker::start(dir.path(), &durable);
+    assert_eq!(read_from(&broker, 0), 100);
+    assert_eq!(files(dir.path(), ".zstd.log"), compressed);
+}
+
+#[test]
+fn incompressible_segments_stay_and_are_remembered() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), &[]);
+    let mut connection = broker.connect();
+    connection.create_topic(TOPIC, 1, &[]);
+    for offset in 0..60 {
+        connection.append(TOPIC, 0, batch(ProducerStamp::default(), [noise(offset, VALUE_BYTES)]));
+    }
+    append(&broker, 60..100);
+
+    broker.await_metric("millrace_segment_compressions_total", 1);
+    assert_eq!(files(dir.path(), "0.log").len(), 3);
+    assert_eq!(fs::read(&files(dir.path(), "incompressible-offsets")[0]).unwrap(), b"0 60\n");
+}
+
+#[test]
+fn a_corrupt_block_fails_only_its_own_offsets() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(start_filled(dir.path(), &[]).stop());
+    let compressed = files(dir.path(), ".zstd.log");
+    corrupt_middle_block(&compressed[0]);
+    // These lose only their table, and their last block too.
+    edit(&compressed[1], |bytes| bytes.truncate(bytes.len() - 10));
+    edit(&compressed[2], |bytes| bytes.truncate(bytes.len() - 1000));
+
+    let broker = start(dir.path(), &[]);
+    for offset in 0..100 {
+        let is_lost = matches!(offset, 10..20 | 80..90);
+        let expected = if is_lost { Err(ErrorCode::CorruptMessage.code()) } else { Ok(true) };
+        assert_eq!(fetch(&broker, offset).map(|next| next > offset), expected, "offset {offset}");
+    }
+    broker.await_metric("millrace_segments_corrupt", 2);
+}
+
+#[test]
+fn corrupt_and_removed_files_are_repaired_from_a_replica_and_compressed_again() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let scrub = ["millrace.scrub.interval.ms=100"];
+    let leader = start(dirs[0].path(), &with_settings(&[], &scrub));
+    let address = leader.address.to_string();
+    let _follower = start(dirs[1].path(), &with_settings(&["--join", &address], &scrub));
+    replicas::create(leader.address, &[1, 2]);
+    append(&leader, 0..100);
+
+    let [on_leader, on_follower] = dirs.each_ref().map(|dir| await_compressed(dir.path()));
+    let contents =
+        |dir: &Path| -> Vec<_> { files(dir, ".zstd.log").iter().flat_map(fs::read).collect() };
+    let intact = contents(dirs[0].path());
+    corrupt_middle_block(&on_leader[1]);
+    fs::remove_file(&on_follower[2]).unwrap();
+
+    for dir in &dirs {
+        wait_until("the files are as before", || contents(dir.path()) == intact);
+    }
+    assert_eq!(read_from(&leader, 0), 100);
+}
+
+#[test]
+fn a_move_copies_the_compressed_files() {
+    let dirs = Dirs::new();
+    let broker = dirs.start_with(&["a", "b"], &with_settings(&[], &SETTINGS));
+    let mut connection = broker.connect();
+    connection.request(&move_request(&dirs.path("a"), TOPIC, vec![0]), 2).unwrap();
+    connection.create_topic(TOPIC, 1, &[]);
+    append(&broker, 0..100);
+    await_compressed(&dirs.path("a"));
+
+    connection.set_configs(Resource::Topic(TOPIC), &[(SETTING, Some("none"))]);
+    connection.request(&move_request(&dirs.path("b"), TOPIC, vec![0]), 2).unwrap();
+    broker.await_metric("millrace_log_dir_moves_total", 1);
+
+    assert_eq!(files(&dirs.path("b"), ".zstd.log").len(), 3);
+    assert_eq!(read_from(&broker, 0), 100);
+    wait_until("the destination is marked", || {
+        fs::read_to_string(dirs.path("b").join("meta.properties")).unwrap().contains("compressed")
+    });
+}
+
+#[test]
+fn records_survive_kills_and_power_losses_during_compression_on_each_driver() {
+    for (filesystem, backend) in Filesystem::ALL.into_iter().zip(backends().into_iter().cycle()) {
+        let Some(volume) = Volume::create(filesystem, 1024) else { return };
+        let dir = volume.path().join("data");
+        let arguments = ["--io-backend", backend, "--set", "millrace.durability=every-batch"];
+        let mut broker = start(&dir, &arguments);
+        broker.connect().create_topic(TOPIC, 1, &[]);
+
+        for round in 0..4 {
+            let compressed = files(&dir, ".zstd.log").len();
+            append(&broker, round * 100..(round + 1) * 100);
+            wait_until("compression is at work", || files(&dir, ".zstd.log").len() > compressed);
+
+            if round % 2 == 0 {
+                volume.lose_power();
+                broker.kill();
+                volume.reattach();
+                new_boot();
+            } else {
+                broker.kill();
+            }
+            broker = start(&dir, &arguments);
+            assert_eq!(read_from(&broker, 0), (round + 1) * 100, "{filesystem:?}, {backend}");
+        }
+        assert_eq!(await_compressed(&dir).len(), 13);
+    }
+}
+
+#[test]
+fn compression_frees_a_full_disk_without_waiting_for_its_lag() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
+    let broker = start(&volume.path().join("data"), &[]);
+    let mut connection = broker.connect();
+    let configs = [(SETTING, "none"), ("millrace.segment.compression.lag.ms", "3600000")];
+    connection.create_topic(TOPIC, 1, &configs);
+    occupy(&volume, "ballast", 24 << 20);
+
+    let is_refused = |offset: &i64| {
+        let records = batch(ProducerStamp::default(), [value_at(*offset)]);
+        connection.produce(TOPIC, 0, records).unwrap().error_code != 0
+    };
+    let end = (0..1000).find(is_refused).unwrap();
+
+    connection.set_configs(Resource::Topic(TOPIC), &[(SETTING, Some("zstd"))]);
+    append(&broker, end..2 * end);
+    assert_eq!(read_from(&broker, 0), 2 * end);
+}
+
+#[test]
+fn retention_by_disk_deletes_nothing_that_fits_once_it_is_compressed() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 128) else { return };
+    let broker = start(&volume.path().join("data"), &[]);
+    let mut connection = broker.connect();
+    connection.create_topic(TOPIC, 1, &[("millrace.segment.compression.lag.ms", "3600000")]);
+    append(&broker, 0..700);
+
+    connection
+        .set_configs(Resource::AllBrokers, &[("millrace.retention.disk.percent", Some("50"))]);
+    wait_until("the disk is below its limit", || {
+        let usage = millrace_uring::sys::fs_info_at(volume.path()).unwrap();
+        usage.bytes_free > usage.bytes_total / 2
+    });
+    assert_eq!(read_from(&broker, 0), 700);
+}
+
+#[test]
+fn a_new_replica_fits_a_disk_that_is_smaller_than_its_original_bytes() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let leader = start(dir.path(), &[]);
+    let address = leader.address.to_string();
+    replicas::create(leader.address, &[1]);
+    append(&leader, 0..1000);
+
+    let follower = start(&volume.path().join("data"), &["--join", &address]);
+    wait_until("the replica is added", || {
+        let arguments = ["topic", "alter", TOPIC, "--replication-factor", "2", "--execute", "-b"];
+        let output = std::process::Command::new(MILLRACE).args(arguments).arg(&address).output();
+        output.unwrap().status.success()
+    });
+    replicas::await_state(leader.address, 1, 2);
+    assert!(!follower.has_logged("is full"), "{}", follower.log());
+}

@@ -216,6 +216,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} partitions are no longer compacted"
           description: "Compaction failed; the broker's log gives the reason. The partitions grow until the broker is restarted."
+      - alert: MillraceSegmentCompressionBehind
+        expr: millrace_segment_compression_backlog_bytes > (millrace_segment_compression_backlog_bytes offset 30m > 0)
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: segments close faster than they are compressed"
+          description: "The disk fills faster than planned. Check the broker's log for failures, or add CPUs or partitions."
       - alert: MillracePartitionsLeaderless
         expr: max by (job, namespace) (millrace_partitions_leaderless) > 0
         for: 1m

@@ -686,3 +686,17 @@ tests:
             exp_annotations:
               summary: "n1: the balancer has been held up for more than an hour"
               description: "The node's log names the cause. Run `millrace doctor`."
+  # The backlog of n2 is that of a topic whose compression has just been turned on.
+  - interval: 1m
+    input_series:
+      - { series: 'millrace_segment_compression_backlog_bytes{job="a",instance="n1"}', values: '0+100x70' }
+      - { series: 'millrace_segment_compression_backlog_bytes{job="a",instance="n2"}', values: '0x5 9000-100x65' }
+    alert_rule_test:
+      - { alertname: MillraceSegmentCompressionBehind, eval_time: 55m, exp_alerts: [] }
+      - alertname: MillraceSegmentCompressionBehind
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: a, instance: n1 }
+            exp_annotations:
+              summary: "n1: segments close faster than they are compressed"
+              description: "The disk fills faster than planned. Check the broker's log for failures, or add CPUs or partitions."

@@ -20,6 +20,7 @@ pub mod published;
 pub mod quota_use;
 pub(crate) mod rejected;
 pub mod report;
+pub(crate) mod savings;
 pub mod slowest;
 mod small_batches;
 pub mod topics;

@@ -374,6 +374,7 @@ impl Describe {
             "partitions": objects(&columns, rows),
             "size_bytes": total.bytes,
             "oldest_timestamp": total.oldest_ms,
+            "saved_bytes": total.saved_bytes,
         })))
     }
 }

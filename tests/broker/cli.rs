@@ -16,6 +16,7 @@ mod mirrors;
 mod partitions;
 mod profiles;
 mod records;
+mod savings;
 mod settings;
 mod shipping;
 mod topics;

@@ -22,6 +22,7 @@ use crate::metrics::producer_ids::NewProducerIds;
 use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::rejected::Rejections;
+use crate::metrics::savings::Savings;
 use crate::metrics::slowest::Slowest;
 use crate::metrics::topics::TopicTally;
 
@@ -160,6 +161,8 @@ macro_rules! counters {
             pub cluster: Published<ClusterView>,
             /// The size and traffic of each topic.
             pub topics: Published<TopicTally>,
+            /// What compressed segments saved at the time of that tally.
+            pub(crate) savings: Published<Savings>,
             /// Why no node of the cluster may be restarted now (shard 0 only).
             pub restart_blocker: Published<Option<String>>,
             /// The address of a cluster that this node has to join (shard 0 only).
@@ -192,6 +195,7 @@ macro_rules! counters {
                     quota_use: Published::default(),
                     cluster: Published::default(),
                     topics: Published::default(),
+                    savings: Published::default(),
                     restart_blocker: Published::default(),
                     discovered_cluster: Published::default(),
                 }

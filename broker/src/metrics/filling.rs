@@ -3,6 +3,7 @@
 use millrace_checks::forecast::{Forecast, HORIZON_S};
 use millrace_engine::{DiskUsage, LogConfig};
 use millrace_net::messages::api_versions::ReplicaReport;
+use millrace_wire::PartitionId;
 
 use crate::config::{setting, topic_config};
 use crate::metrics::cluster::ClusterView;
@@ -14,6 +15,14 @@ use crate::setup::Setup;
 struct Growth {
     bytes_per_s: u64,
     bytes_max: u64,
+}
+
+/// The compression of a replica's segments.
+#[derive(Clone, Copy, Debug, Default)]
+struct Compression {
+    saved_bytes: u64,
+    /// How long a closed segment stays as it is, if further ones are compressed.
+    lag_ms: Option<u64>,
 }
 
 /// Returns a summary of each disk that is filling.
@@ -74,13 +83,21 @@ fn growth_on_disk(
     let mut stored = 0;
     let mut sum = Growth::default();
     let tallies: Vec<_> = shards.iter().map(|shard| shard.topics.read()).collect();
+    let savings: Vec<_> = shards.iter().map(|shard| shard.savings.read()).collect();
     for (id, share) in tallies.iter().flat_map(|tally| &tally.topics) {
         // The topic may have been deleted since the tally.
         let Some(topic) = view.image.topic_by_id(*id) else { continue };
-        let config = topic_config::resolve(setup, &view.image, &topic.name).log;
+        let config = topic_config::resolve(setup, &view.image, &topic.name);
         for replica in share.replicas.iter().filter(is_on_disk) {
             stored += unsigned(replica.size);
-            let growth = growth_of(replica, &config, setup.storage.retention_check_ms);
+            let partition = PartitionId::new(*id, replica.index);
+            let compression = Compression {
+                saved_bytes: savings.iter().filter_map(|shard| shard.get(&partition)).sum(),
+                lag_ms: config.compression_lag_ms,
+            };
+
+            let growth =
+                growth_of(replica, &config.log, compression, setup.storage.retention_check_ms);
             sum.bytes_per_s = sum.bytes_per_s.saturating_add(growth.bytes_per_s);
             sum.bytes_max = sum.bytes_max.saturating_add(growth.bytes_max);
         }
@@ -89,16 +106,31 @@ fn growth_on_disk(
 }
 
 /// Estimates a replica's growth within the time that a forecast covers.
-fn growth_of(replica: &ReplicaReport, config: &LogConfig, check_ms: u64) -> Growth {
+fn growth_of(
+    replica: &ReplicaReport,
+    config: &LogConfig,
+    compression: Compression,
+    check_ms: u64,
+) -> Growth {
     // A follower counts only its records, so their mean size gives its rate.
     let size = unsigned(replica.size);
+    let original = size.saturating_add(compression.saved_bytes);
     let records = unsigned(replica.log_end.saturating_sub(replica.log_start)).max(1);
-    let record_bytes = size.saturating_add(unsigned(replica.offloaded_size)) / records;
+    let record_bytes = original.saturating_add(unsigned(replica.offloaded_size)) / records;
     let bytes_per_s = match unsigned(replica.bytes_in_rate) {
         0 => unsigned(replica.records_rate).saturating_mul(record_bytes),
         rate => rate,
     };
     let written_in = |ms: u64| bytes_per_s.saturating_mul(ms) / 1_000;
+
+    // Rates and retention count original bytes. All but the latest shrink as the log has so far.
+    let segment_bytes = written_in(config.segment_ms).min(config.segment_bytes.into());
+    let on_disk = |bytes: u64| {
+        let Some(lag_ms) = compression.lag_ms else { return bytes };
+        let latest = segment_bytes.saturating_add(written_in(lag_ms)).min(bytes);
+        let older = (u128::from(bytes - latest) * u128::from(size)).checked_div(original.into());
+        older.and_then(|older| u64::try_from(older).ok()).map_or(bytes, |older| older + latest)
+    };
 
     // Local retention is left out, because it deletes nothing while uploads fail.
     let limits = config.retention_bytes.into_iter().chain(config.retention_ms.map(written_in));
@@ -106,10 +138,11 @@ fn growth_of(replica: &ReplicaReport, config: &LogConfig, check_ms: u64) -> Grow
     // Retention deletes whole segments, at intervals and after a delay.
     let size_max = retained
         .unwrap_or(u64::MAX)
-        .saturating_add(written_in(config.segment_ms).min(config.segment_bytes.into()))
+        .saturating_add(segment_bytes)
         .saturating_add(written_in(check_ms.saturating_add(config.file_delete_delay_ms)));
 
-    let bytes_max = size_max.saturating_sub(size).min(written_in(HORIZON_S * 1_000));
+    let bytes_max =
+        on_disk(size_max).saturating_sub(size).min(on_disk(written_in(HORIZON_S * 1_000)));
     Growth { bytes_per_s, bytes_max }
 }
 
@@ -139,7 +172,26 @@ mod tests {
                 file_delete_delay_ms: 1_000,
                 ..LogConfig::default()
             };
-            assert_eq!(growth_of(&replica, &config, 1_000), Growth { bytes_per_s: 10, bytes_max });
+            let growth = growth_of(&replica, &config, Compression::default(), 1_000);
+            assert_eq!(growth, Growth { bytes_per_s: 10, bytes_max });
+        }
+    }
+
+    #[test]
+    fn retained_bytes_shrink_only_while_segments_are_compressed() {
+        let replica =
+            ReplicaReport { size: 1_000, log_end: 100, records_rate: 1, ..Default::default() };
+        let config = LogConfig {
+            segment_bytes: 500,
+            retention_bytes: Some(50_000),
+            file_delete_delay_ms: 0,
+            ..LogConfig::default()
+        };
+
+        for (lag_ms, bytes_max) in [(Some(0), 4_500), (Some(10_000), 5_400), (None, 49_500)] {
+            let growth =
+                growth_of(&replica, &config, Compression { saved_bytes: 9_000, lag_ms }, 0);
+            assert_eq!(growth, Growth { bytes_per_s: 100, bytes_max });
         }
     }
 }

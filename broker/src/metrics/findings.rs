@@ -151,10 +151,6 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
         }
     }
 
-    for summary in small_batches::topics(&view.image, shards) {
-        let check = Check::SmallBatches.name().to_owned();
-        findings.push(FindingReport { check, summary, partitions: Vec::new() });
-    }
     for summary in producer_ids::summaries(shards) {
         let check = Check::ProducerChurn.name().to_owned();
         findings.push(FindingReport { check, summary, partitions: Vec::new() });
@@ -162,7 +158,8 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
     findings
 }
 
-/// Returns the risks that depend on this node's settings: open listeners, filling disks and memory.
+/// Returns the risks that depend on this node's settings: open listeners, filling disks, memory
+/// and small batches.
 pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
     let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
     let listeners =
@@ -180,7 +177,9 @@ pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
     let clock = clock.map(|summary| finding(Check::ClockSkewed, summary));
     let memory = high_memory(setup).map(|summary| finding(Check::MemoryHigh, summary));
     let disks = disks.into_iter().map(|summary| finding(Check::DiskFilling, summary));
-    disks.chain(open).chain(clock).chain(memory).collect()
+    let batches = small_batches::topics(setup, &view.image, shards);
+    let batches = batches.into_iter().map(|summary| finding(Check::SmallBatches, summary));
+    batches.chain(disks).chain(open).chain(clock).chain(memory).collect()
 }
 
 fn high_memory(setup: &Setup) -> Option<String> {

@@ -11,13 +11,13 @@ use millrace_net::messages::api_versions::{
 use crate::metrics::counters::Counters;
 use crate::metrics::group_lag::GroupLag;
 use crate::metrics::topics::TopicShare;
-use crate::metrics::{details, findings, host, usage};
+use crate::metrics::{details, findings, host, savings, usage};
 use crate::setup::Setup;
 
 /// Selects the contents of a report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReportKind {
-    /// The node's problems.
+    /// The node's problems, and what its compressed segments save.
     Health,
     /// Its problems, and the figures of its disks, replicas and groups.
     #[default]
@@ -79,6 +79,7 @@ fn health(setup: &Setup, shards: &[&Counters]) -> NodeReport {
         certificate_expiry_ms: expiry_ms.unwrap_or(-1),
         faults: findings::faults(shards).map(|(_, summary)| summary).collect(),
         findings: [findings::of_node(shards), findings::risks(setup, shards)].concat(),
+        balancer: savings::figures(shards),
         ..NodeReport::default()
     }
 }

@@ -8,8 +8,10 @@ use millrace_checks::rules::BatchRates;
 use millrace_replication::Image;
 use millrace_wire::Uuid;
 
+use crate::config::topic_config;
 use crate::metrics::counters::Counters;
 use crate::metrics::topics::SenderSample;
+use crate::setup::Setup;
 
 /// A node names at most this many topics, client ids of a topic, and hosts of a client id.
 const TOPICS_MAX: usize = 5;
@@ -17,7 +19,7 @@ const CLIENTS_MAX: usize = 3;
 const HOSTS_MAX: usize = 3;
 
 /// Returns a summary of each costly topic, beginning with the one that stores the most batches.
-pub(super) fn topics(image: &Image, shards: &[&Counters]) -> Vec<String> {
+pub(super) fn topics(setup: &Setup, image: &Image, shards: &[&Counters]) -> Vec<String> {
     let tallies: Vec<_> = shards.iter().map(|shard| shard.topics.read()).collect();
     let mut by_id: BTreeMap<Uuid, BatchRates> = BTreeMap::new();
     for (id, share) in tallies.iter().flat_map(|tally| &tally.topics) {
@@ -31,10 +33,15 @@ pub(super) fn topics(image: &Image, shards: &[&Counters]) -> Vec<String> {
     costly.sort_by_key(|(_, rates)| Reverse(rates.stored_batches));
 
     let summaries = costly.iter().filter_map(|(id, rates)| {
+        // Small batches take little more space than large ones once their segment is compressed.
+        let name = &image.topic_by_id(*id)?.name;
+        if topic_config::resolve(setup, image, name).compression_lag_ms.is_some() {
+            return None;
+        }
+
         let shares = tallies.iter().filter_map(|tally| tally.topics.get(id));
         Some(format!(
-            "small batches in topic {}: it stores {} per second, of {} bytes on average{}",
-            image.topic_by_id(*id)?.name,
+            "small batches in topic {name}: it stores {} per second, of {} bytes on average{}",
             rates.stored_batches,
             rates.stored_bytes / rates.stored_batches,
             clients(shares.flat_map(|share| &share.senders))

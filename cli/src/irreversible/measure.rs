@@ -63,7 +63,7 @@ fn excess_bytes(cluster: &mut Cluster, name: &str, limit: u64) -> Option<u64> {
     let partitions = flatten(vec![cluster.topic(name, Cluster::NO_CREATE).ok()?]);
     let sizes = Sizes::of(cluster, partitions.keys());
     partitions.keys().try_fold(0_u64, |sum, key| {
-        Some(sum.saturating_add(sizes.largest(key)?.saturating_sub(limit)))
+        Some(sum.saturating_add(sizes.original(key)?.saturating_sub(limit)))
     })
 }
 

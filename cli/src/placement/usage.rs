@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use millrace_checks::savings::figure_name;
 use millrace_client::Client;
+use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult,
 };
@@ -10,10 +12,10 @@ use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
 use super::plan::Move;
-use crate::Common;
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
 use crate::selector::group_by_topic;
+use crate::{Common, node_report};
 
 /// Returns a broker's log directories, with the replicas of `topics` or all replicas.
 pub(crate) fn log_dirs(
@@ -53,8 +55,30 @@ pub(crate) fn show(common: &Common) -> Result<(), CliError> {
     common.output().list(rows, "no log directories").and(result)
 }
 
+/// The size of one replica.
+#[derive(Clone, Copy)]
+struct Size {
+    stored: u64,
+    /// What its compressed segments save, unless that request has failed. It is a few seconds old.
+    saved: Option<u64>,
+}
+
+impl Size {
+    /// Returns the bytes that followers fetch and that `retention.bytes` counts.
+    fn original(self) -> Option<u64> {
+        Some(self.stored.saturating_add(self.saved?))
+    }
+}
+
+/// Returns a broker's savings by [`figure_name`]. Kafka and older nodes have none.
+fn savings(broker: &mut Client) -> Result<BTreeMap<String, u64>, CliError> {
+    let wanted = ApiVersionsRequest { wants_health: true, ..Default::default() };
+    let figures = node_report::request(broker, wanted)?.unwrap_or_default().balancer;
+    Ok(figures.into_iter().map(|figure| (figure.name, figure.value.max(0) as u64)).collect())
+}
+
 /// The size of each replica, by partition and broker.
-pub(crate) struct Sizes(BTreeMap<TopicPartition, BTreeMap<i32, u64>>);
+pub(crate) struct Sizes(BTreeMap<TopicPartition, BTreeMap<i32, Size>>);
 
 impl Sizes {
     /// Queries the brokers of the latest metadata. Sizes are only informative, so failures are ignored.
@@ -72,23 +96,41 @@ impl Sizes {
 
         for id in cluster.brokers().clone().into_keys() {
             let dirs = cluster.node(id).and_then(|broker| log_dirs(broker, Some(topics.clone())));
-            for (key, bytes) in dirs.iter().flatten().flat_map(current_replicas) {
-                sizes.0.entry(key).or_default().insert(id, bytes);
+            let replicas: Vec<_> = dirs.iter().flatten().flat_map(current_replicas).collect();
+            if replicas.is_empty() {
+                continue;
+            }
+
+            let savings = cluster.node(id).and_then(savings).ok();
+            for (key, stored) in replicas {
+                let name = figure_name(&key.topic, key.index);
+                let saved = savings.as_ref().map(|all| all.get(&name).copied().unwrap_or(0));
+                sizes.0.entry(key).or_default().insert(id, Size { stored, saved });
             }
         }
         sizes
     }
 
-    /// Returns the size of a partition's largest replica.
+    /// Returns the size of a partition's largest replica on its disk.
     pub(crate) fn largest(&self, partition: &TopicPartition) -> Option<u64> {
-        self.0.get(partition)?.values().copied().max()
+        self.0.get(partition)?.values().map(|size| size.stored).max()
+    }
+
+    /// Returns what the compressed segments of that replica save.
+    pub(crate) fn saved(&self, partition: &TopicPartition) -> Option<u64> {
+        self.0.get(partition)?.values().max_by_key(|size| size.stored)?.saved
+    }
+
+    /// Returns a partition's size before the compression of its segments.
+    pub(crate) fn original(&self, partition: &TopicPartition) -> Option<u64> {
+        self.0.get(partition)?.values().try_fold(0, |max, size| Some(size.original()?.max(max)))
     }
 
     /// Returns the bytes that a move has copied, and those that it must copy in all, if known.
     pub(crate) fn copied(&self, planned: &Move) -> Option<(u64, u64)> {
         let key = planned.key();
-        let copied = planned.added().filter_map(|id| self.0.get(&key)?.get(&id)).sum();
-        Some((copied, self.largest(&key)? * planned.added().count() as u64))
+        let copied = planned.added().filter_map(|id| self.0.get(&key)?.get(&id)?.original()).sum();
+        Some((copied, self.original(&key)? * planned.added().count() as u64))
     }
 }
 

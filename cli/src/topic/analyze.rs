@@ -4,10 +4,12 @@
 
 #![expect(clippy::cast_precision_loss, reason = "the figures are estimates")]
 
+mod arrivals;
 mod changes;
 mod model;
 mod report;
 mod sample;
+mod segments;
 
 use std::time::Duration;
 
@@ -55,7 +57,7 @@ impl Analyze {
         let settings = Settings::read(&mut cluster, &topic)?;
 
         let duration = Duration::from_secs(self.duration);
-        let sample = Sample::take(&mut cluster, &self.name, duration, SAMPLE_BYTES)?;
+        let mut sample = Sample::take(&mut cluster, &self.name, duration, SAMPLE_BYTES)?;
         if sample.partitions.is_empty() {
             return Err(CliError::refused(format!(
                 "topic {} has no records to analyze",
@@ -64,12 +66,17 @@ impl Analyze {
             .hint("run this command while its producers are writing"));
         }
 
+        if settings.allows_segment_compression {
+            sample.read_blocks(&mut cluster, &self.name)?;
+        }
+
         let changes = changes::predict(&self.name, &sample, &settings, self.merge_ms)?;
         Report { name: &self.name, sample, changes }.print(self.common.output())
     }
 }
 
 /// Analyzes the latest records of a topic, and describes the recommended change if there is one.
+/// It reads no blocks, because the compression of segments reduces neither writes nor batches.
 pub(crate) fn recommendation(
     cluster: &mut Cluster,
     name: &str,

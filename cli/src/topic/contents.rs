@@ -19,6 +19,8 @@ use crate::selector::indexes;
 pub(super) struct Content {
     /// The size of one replica on a broker's disk.
     pub bytes: Option<u64>,
+    /// What the compressed segments of that replica save.
+    pub saved_bytes: Option<u64>,
     /// The timestamp of a partition's first record.
     pub oldest_ms: Option<i64>,
 }
@@ -40,6 +42,7 @@ impl Contents {
         let timestamps = first_timestamps(cluster, topic, &all).unwrap_or_default();
         let partitions = keys.iter().map(|key| Content {
             bytes: sizes.largest(key),
+            saved_bytes: sizes.saved(key),
             oldest_ms: timestamps.get(&key.index).copied(),
         });
         Self { partitions: partitions.collect() }
@@ -48,7 +51,7 @@ impl Contents {
     /// Returns the names of [`Content::cells`].
     pub(super) const fn columns(output: Output) -> &'static [&'static str] {
         if output.is_json() {
-            &["size_bytes", "oldest_timestamp"]
+            &["size_bytes", "oldest_timestamp", "saved_bytes"]
         } else {
             &["size", "oldest_record"]
         }
@@ -57,24 +60,32 @@ impl Contents {
     pub(super) fn total(&self) -> Content {
         Content {
             bytes: self.partitions.iter().map(|partition| partition.bytes).sum(),
+            saved_bytes: self.partitions.iter().map(|partition| partition.saved_bytes).sum(),
             oldest_ms: self.partitions.iter().filter_map(|partition| partition.oldest_ms).min(),
         }
     }
 }
 
 impl Content {
-    pub(super) fn cells(self, output: Output) -> [Value; 2] {
+    pub(super) fn cells(self, output: Output) -> Vec<Value> {
         if output.is_json() {
-            return [json!(self.bytes), json!(self.oldest_ms)];
+            return vec![json!(self.bytes), json!(self.oldest_ms), json!(self.saved_bytes)];
         }
         let size = self.bytes.map(|bytes| HumanBytes(bytes).to_string());
-        [json!(size), json!(self.oldest_ms.map(format_timestamp))]
+        vec![json!(size), json!(self.oldest_ms.map(format_timestamp))]
     }
 
     /// Returns the known figures as the end of a headline.
     pub(super) fn summary(self) -> String {
         let size = self.bytes.map(|bytes| format!("  size {}", HumanBytes(bytes)));
         let oldest = self.oldest_ms.map(|ms| format!("  oldest record {}", format_timestamp(ms)));
-        size.into_iter().chain(oldest).collect()
+        size.into_iter().chain(self.saving()).chain(oldest).collect()
+    }
+
+    fn saving(self) -> Option<String> {
+        let saved = self.saved_bytes.filter(|saved| *saved > 0)?;
+        let original = self.bytes?.saturating_add(saved);
+        let percent = saved.saturating_mul(100) / original;
+        Some(format!(" (compression saves {percent}% of {})", HumanBytes(original)))
     }
 }

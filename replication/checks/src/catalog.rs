@@ -80,7 +80,8 @@ macro_rules! checks {
 pub(crate) use checks;
 
 const FREE_SPACE: &str = "Enlarge the disk, lower retention.bytes or retention.ms, or use `millrace topic trim` or \
-    `millrace partition move`. Do not delete segment files by hand.";
+    `millrace partition move`. `millrace topic analyze` shows what compression would save. \
+    Do not delete segment files by hand.";
 const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
 
 checks! {
@@ -250,8 +251,8 @@ checks! {
          GROUP --to-earliest --topic TOPIC --execute`.";
     SmallBatches "small-batches" Warning Node,
         "Topics store many small batches, which compress poorly and cost disk space and traffic.",
-        "Run `millrace topic analyze TOPIC` to see what merging would save, or raise linger.ms in \
-         the named clients.";
+        "Run `millrace topic analyze TOPIC` to see what millrace.segment.compression=zstd would \
+         save, or raise linger.ms in the named clients.";
     GroupRebalancing "group-rebalancing" Warning Cluster,
         "Groups are rebalancing.",
         "If this lasts, use `millrace group describe` to find a member that restarts or exceeds \

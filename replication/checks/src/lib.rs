@@ -10,5 +10,6 @@ pub mod failover;
 pub mod forecast;
 pub mod racks;
 pub mod rules;
+pub mod savings;
 
 pub use catalog::{Check, Scope, Severity};

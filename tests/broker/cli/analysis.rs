@@ -6,20 +6,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_replication::random::Random;
 use serde_json::{Value, json};
 
 use super::broker::{CliBroker, column, text};
-use crate::support::{Connection, PRODUCE_VERSION, batch, produce_request, wait_until};
+use crate::support::{
+    Connection, PRODUCE_VERSION, batch, now_ms, produce_request, single_record, wait_until,
+};
 
 /// Starts a broker that updates the figures of its topics often.
-fn start() -> CliBroker {
+pub(super) fn start() -> CliBroker {
     CliBroker::start_with(&[
         "--shards=2",
         "--set=log.flush.start.offset.checkpoint.interval.ms=200",
     ])
 }
 
-fn line(number: u32) -> String {
+pub(super) fn line(number: u32) -> String {
     let hash = number.wrapping_mul(0x9e37_79b9);
     format!(
         r#"{{"level":"info","pod":"web-{}","trace":"{hash:x}{:x}","status":200,"text":"served page {number}"}}"#,
@@ -49,7 +52,7 @@ fn segment_bytes(broker: &CliBroker, topic: &str, partitions: u32) -> f64 {
     sizes.sum()
 }
 
-fn change<'a>(analysis: &'a Value, name: &str) -> &'a Value {
+pub(super) fn change<'a>(analysis: &'a Value, name: &str) -> &'a Value {
     let mut changes = analysis["changes"].as_array().unwrap().iter();
     changes.find(|change| change["change"] == name).expect(name)
 }
@@ -94,6 +97,7 @@ fn predicted_sizes_are_within_a_fifth_of_the_stored_sizes() {
     }
 
     // Each request writes its line to all topics, so they see the same arrivals at any speed.
+    // Such a connection waits in windows only with acks=0.
     let mut agents: Vec<_> = (0..AGENTS).map(|_| broker.connect()).collect();
     for number in 0..LINES {
         let records = single_line(number);
@@ -101,16 +105,24 @@ fn predicted_sizes_are_within_a_fifth_of_the_stored_sizes() {
             produce_request(name, (number % count) as i32, records.clone())
         });
         request.topic_data.extend(others.into_iter().flat_map(|other| other.topic_data));
+        request.acks = 0;
         agents[(number % AGENTS) as usize].send(&request, PRODUCE_VERSION).unwrap();
         std::thread::sleep(Duration::from_millis(1));
     }
     for agent in &mut agents {
-        await_acknowledgements(agent, LINES / AGENTS);
+        // A fetch runs after all earlier requests of its connection.
+        assert_eq!(agent.fetch("plain", 0, 0).unwrap().error_code, 0);
     }
 
     let analysis = broker.query("topic analyze plain --duration 0");
-    assert_eq!(analysis["recommended"], "merge-zstd");
-    assert!(analysis["notes"][0].as_str().unwrap().contains("read only gzip"));
+    assert_eq!(analysis["recommended"], "segments");
+
+    // A compacted topic cannot compress its segments.
+    broker.query("topic alter plain --set cleanup.policy=compact");
+    let compacted = broker.query("topic analyze plain --duration 0");
+    assert_eq!(compacted["recommended"], "merge-zstd");
+    assert!(compacted["notes"][0].as_str().unwrap().contains("read only gzip"));
+
     for (name, partitions, _) in &topics[1..] {
         let change = change(&analysis, name);
         let predicted = change["stored_bytes_per_record"].as_f64().unwrap();
@@ -120,6 +132,7 @@ fn predicted_sizes_are_within_a_fifth_of_the_stored_sizes() {
 
         broker.query(change["command"].as_str().unwrap().trim_start_matches("millrace "));
     }
+    broker.query("topic alter merge-zstd --set cleanup.policy=compact");
     assert_eq!(broker.query("topic analyze merge-zstd --duration 0")["recommended"], Value::Null);
 
     // The received figures precede merging and compression, and the stored ones follow them.
@@ -136,6 +149,39 @@ fn predicted_sizes_are_within_a_fifth_of_the_stored_sizes() {
         let analysis = broker.query(&format!("topic analyze {topic} --duration 0"));
         broker.await_metric(&metric("batches_in", topic), analysis["sampled_batches"].as_f64());
     }
+}
+
+#[test]
+fn merging_is_predicted_from_timestamps_in_whole_seconds() {
+    const AGENTS: u32 = 31;
+    const PARTITIONS: u32 = 12;
+    const LINES: u32 = AGENTS * 150;
+    let broker = start();
+    broker.query(&format!("topic create plain -p {PARTITIONS}"));
+    broker.query(&format!("topic create merged -p {PARTITIONS} --preset logs"));
+
+    let mut random = Random::new(1);
+    let mut agents: Vec<_> = (0..AGENTS).map(|_| broker.connect()).collect();
+    for number in 0..LINES {
+        let records = single_record(now_ms() / 1_000 * 1_000, None, Some(line(number).as_bytes()));
+        let index = i32::try_from(random.u32() % PARTITIONS).unwrap();
+        let mut request = produce_request("plain", index, records.clone());
+        request.topic_data.extend(produce_request("merged", index, records).topic_data);
+        request.acks = 0;
+        agents[(number % AGENTS) as usize].send(&request, PRODUCE_VERSION).unwrap();
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    let metric = "millrace_topic_records_received_total{topic=\"merged\"}";
+    broker.await_metric(metric, Some(LINES.into()));
+    wait_until("all windows have ended", || {
+        broker.query("topic analyze merged --duration 0")["sampled_records"] == LINES
+    });
+
+    let analysis = broker.query("topic analyze plain --duration 0");
+    let predicted = change(&analysis, "merge-zstd")["stored_bytes_per_record"].as_f64().unwrap();
+    let stored = segment_bytes(&broker, "merged", PARTITIONS) / f64::from(LINES);
+    println!("predicted {predicted}, stored {stored:.2}");
+    assert!((predicted / stored - 1.0).abs() <= 0.2);
 }
 
 #[test]
@@ -157,7 +203,7 @@ fn analysis_shows_skew_and_offers_no_merging_of_idempotent_batches() {
     assert_eq!(column(&analysis["partitions"], "records"), json!([0, 60, 20, 0]));
     assert_eq!(analysis["skew"], json!(3.0));
     assert_eq!(analysis["codec_percent"], json!({ "none": 100.0 }));
-    assert_eq!(column(&analysis["changes"], "change"), json!(["lz4", "zstd", "gzip"]));
+    assert_eq!(column(&analysis["changes"], "change"), json!(["lz4", "zstd", "gzip", "segments"]));
 
     let printed = broker.ok(&["topic", "analyze", "t", "--duration=0"], b"");
     assert!(printed.contains("Idempotent producers wrote 100%"), "{printed}");
@@ -191,9 +237,15 @@ fn doctor_names_a_topic_with_small_batches_and_its_client() {
         broker.query("topic analyze lines --duration 1")["records_per_second"].is_number()
     });
 
+    let is_reported = || broker.findings("").contains(&"small-batches".to_owned());
+    broker.query("topic alter lines --set millrace.segment.compression=zstd");
+    wait_until("compression ends the warning", || !is_reported());
+    broker.query("topic alter lines --set millrace.segment.compression=none");
+    wait_until("the warning returns", is_reported);
+
     IS_STOPPED.store(true, Ordering::Relaxed);
     sender.join().unwrap();
-    wait_until("the warning ends", || !broker.findings("").contains(&"small-batches".to_owned()));
+    wait_until("the warning ends", || !is_reported());
 }
 
 #[test]

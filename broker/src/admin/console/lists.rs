@@ -14,7 +14,7 @@ use super::snapshot::{Figures, Snapshot, plus};
 use crate::admin::peers::replica;
 
 /// Returns the columns that topics, partitions and the whole cluster have.
-pub(super) fn figure_columns<T>() -> [Column<(T, Figures)>; 12] {
+pub(super) fn figure_columns<T>() -> [Column<(T, Figures)>; 13] {
     [
         ("partitions", |(_, figures)| Some(figures.partitions)),
         ("under_replicated", |(_, figures)| Some(figures.under_replicated)),
@@ -24,6 +24,7 @@ pub(super) fn figure_columns<T>() -> [Column<(T, Figures)>; 12] {
         ("tiered_bytes", |(_, figures)| figures.tiered),
         ("total_bytes", |(_, figures)| figures.total),
         ("disk_bytes", |(_, figures)| figures.disk),
+        ("saved_bytes", |(_, figures)| figures.saved),
         ("records_per_second", |(_, figures)| figures.records),
         ("bytes_in_per_second", |(_, figures)| figures.bytes_in),
         ("bytes_out_per_second", |(_, figures)| figures.bytes_out),

@@ -46,10 +46,12 @@ pub(super) fn moves(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryEr
     query.page_by_topic(rows.into_iter(), |row| row.topic, &columns, |row| describe(snapshot, row))
 }
 
-/// The progress is that of the slowest new replica.
+/// The progress is that of the slowest new replica, in the original bytes that it fetches.
 fn between_nodes<'a>(snapshot: &Snapshot, topic: &'a Topic, partition: &'a Partition) -> Move<'a> {
-    let size =
-        |node: &BrokerId| Some(replica(&snapshot.reports, *node, topic.id, partition.index)?.size);
+    let size = |node: &BrokerId| {
+        let stored = replica(&snapshot.reports, *node, topic.id, partition.index)?.size;
+        Some(stored.saturating_add(snapshot.saved_bytes(*node, topic, partition.index)))
+    };
     Move {
         topic: &topic.name,
         index: partition.index,

@@ -12,6 +12,7 @@ use crate::admin::lag::Remote;
 use crate::admin::peers::{Missing, Peers, Reports, replica};
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::report::ReportKind;
+use crate::metrics::savings;
 use crate::setup::Setup;
 
 /// The state of the cluster at one time.
@@ -48,6 +49,8 @@ pub(super) struct Figures {
     pub total: Option<i64>,
     /// The size of all replicas.
     pub disk: Option<i64>,
+    /// What the compressed segments of all replicas save.
+    pub saved: Option<i64>,
     pub records: Option<i64>,
     pub bytes_in: Option<i64>,
     pub bytes_out: Option<i64>,
@@ -78,6 +81,7 @@ impl Figures {
         self.tiered = plus(self.tiered, other.tiered);
         self.total = plus(self.total, other.total);
         self.disk = plus(self.disk, other.disk);
+        self.saved = plus(self.saved, other.saved);
         self.records = plus(self.records, other.records);
         self.bytes_in = plus(self.bytes_in, other.bytes_in);
         self.bytes_out = plus(self.bytes_out, other.bytes_out);
@@ -166,6 +170,14 @@ impl Snapshot {
             })
     }
 
+    /// Returns what the compressed segments of a replica save, as far as its node has reported it.
+    pub(super) fn saved_bytes(&self, node: BrokerId, topic: &Topic, index: i32) -> i64 {
+        match self.reports.get(&node) {
+            Some(Ok(report)) => savings::reported(report, &topic.name, index),
+            Some(Err(_)) | None => 0,
+        }
+    }
+
     /// Returns the figures of a partition, and passes those of each replica to `visit`.
     pub(super) fn partition(
         &self,
@@ -197,6 +209,7 @@ impl Snapshot {
                 total: leader_report
                     .map(|report| report.size.saturating_add(report.offloaded_size)),
                 disk: report.map(|report| report.size),
+                saved: report.map(|_| self.saved_bytes(node, topic, partition.index)),
                 records: leader_report.map(|report| report.records_rate),
                 bytes_in: report.map(|report| report.bytes_in_rate),
                 bytes_out: report.map(|report| report.bytes_out_rate),

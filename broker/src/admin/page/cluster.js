@@ -23,6 +23,8 @@ const PARTITIONS = field('Partitions', 'partitions', number);
 const SIZE = field('Size', 'total_bytes', atLeast(bytes));
 const TIERED = field('Tiered', 'tiered_bytes', (value, row) => value === 0 ? styled('soft', 'none') : atLeast(bytes)(value, row));
 const DISK = field('On disk', 'disk_bytes', atLeast(bytes));
+const SAVED = field('Saved', 'saved_bytes', (value, row) => value === 0 ? styled('soft', 'none')
+  : known(saved => `${Math.floor(100 * saved / (saved + row.disk_bytes))}%`)(value));
 const RECORDS = field('Records/s', 'records_per_second', atLeast(number));
 const TRAFFIC = [field('In', 'bytes_in_per_second', atLeast(speed)), field('Out', 'bytes_out_per_second', atLeast(speed))];
 const LAG = field('Lag (records)', 'lag', atLeast(number));
@@ -31,7 +33,7 @@ const HIGH_WATERMARK = column('High watermark', row => number(row.high_watermark
 const LEADER = column('Leader', row => nodeLink(row.leader));
 const MEMBERSHIP = [textColumn('State', row => row.state), column('Members', row => number(row.members))];
 const GROUP_FIGURES = [...MEMBERSHIP, column('Coordinator', row => nodeLink(row.coordinator)), PARTITIONS, LAG];
-const TOPIC_FIGURES = [HEALTH, PARTITIONS, column('Replication', row => number(row.replication_factor)), SIZE, TIERED, DISK, RECORDS, ...TRAFFIC];
+const TOPIC_FIGURES = [HEALTH, PARTITIONS, column('Replication', row => number(row.replication_factor)), SIZE, TIERED, DISK, SAVED, RECORDS, ...TRAFFIC];
 const NODE_FIGURES = [field('Leaders', 'leaders', number), field('Replicas', 'replicas', number), ...TRAFFIC, DISK];
 const PARTITION_COLUMNS = [
   PARTITION, HEALTH, LEADER, column('Replicas', row => row.replicas.join(', ')),
@@ -92,7 +94,7 @@ function overview() {
 const CLUSTER_VIEWS = {
   overview,
   topics: () => ['', list('Topics', 'topics', { sort: 'total_bytes' }, [TOPIC, ...TOPIC_FIGURES], 'There are no topics.', 'Filter by name'),
-    styled('soft', '“Size” counts each record once, “Tiered” those in the object store, and “On disk” all replicas. “In” and “Out” exclude replication.')],
+    styled('soft', '“Size” counts each record once, “Tiered” those in the object store, and “On disk” all replicas. “Saved” is the effect of segment compression. “In” and “Out” exclude replication.')],
   partitions: () => ['', unhealthyList(20), partitionList('All partitions', { sort: 'bytes_in_per_second' }, 'Filter by topic')],
   groups: () => ['', groupList({}, GROUP_FIGURES, 'Filter by name')],
   topic: ({ topic }) => ['Topic ' + topic, ...figures(TOPIC_FIGURES, () => first('topics', { topic })),
@@ -101,7 +103,7 @@ const CLUSTER_VIEWS = {
   group: ({ group }) => ['Group ' + group, tiles(async () => asTiles(GROUP_FIGURES, await first('groups', { group }))),
     memberList(group), offsetList({ group }, PARTITION), eventList({ group, limit: 10 })],
   partition: ({ topic, partition }) => [[`Partition ${partition} of `, topicLink({ topic })],
-    ...figures([HEALTH, LEADER, field('Leader epoch', 'leader_epoch', number), SIZE, TIERED, RECORDS, ...TRAFFIC], () => first('partitions', { topic, partition })),
+    ...figures([HEALTH, LEADER, field('Leader epoch', 'leader_epoch', number), SIZE, TIERED, SAVED, RECORDS, ...TRAFFIC], () => first('partitions', { topic, partition })),
     list('Replicas', 'replicas', { topic, partition }, [
       textColumn('Node', row => nodeLink(row.node)),
       textColumn('Role', row => row.leader ? 'leader' : 'follower'),

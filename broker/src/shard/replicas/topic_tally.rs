@@ -5,8 +5,10 @@ use std::sync::Arc;
 use millrace_io::Mono;
 use millrace_net::messages::api_versions::ReplicaReport;
 
+use crate::metrics::savings::Savings;
 use crate::metrics::topics::{TopicTally, find_replica};
 use crate::shard::context::{Context, PartitionId, ReceivedByTopic};
+use crate::shard::replicas::compression::sizes::stored_bytes;
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
 
@@ -17,6 +19,7 @@ const REFRESH_NS: u64 = 60_000_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Tallied {
     tally: Arc<TopicTally>,
+    savings: Arc<Savings>,
     at: Mono,
     /// The number of partitions that the shard had then.
     partitions: usize,
@@ -50,16 +53,19 @@ impl Tallied {
             || self.partitions != partitions.len()
             || is_refresh_due;
         let has_clients = !sent.is_empty() || !received.is_empty();
-        let tally = if is_changed || self.tally.has_traffic || has_clients {
-            Arc::new(self.next_tally(cx, partitions, tiering, &sent, received))
+        let (tally, savings) = if is_changed || self.tally.has_traffic || has_clients {
+            let (tally, savings) = self.next_tally(cx, partitions, tiering, &sent, received);
+            (Arc::new(tally), Arc::new(savings))
         } else {
-            Arc::clone(&self.tally)
+            (Arc::clone(&self.tally), Arc::clone(&self.savings))
         };
 
         // If a reader holds the lock right now, the next call publishes the tally.
         cx.counters.topics.publish(Arc::clone(&tally));
+        cx.counters.savings.publish(Arc::clone(&savings));
         *self = Self {
             tally,
+            savings,
             at: cx.now.mono,
             partitions: partitions.len(),
             tier_bytes,
@@ -76,7 +82,7 @@ impl Tallied {
         tiering: Option<&Tiering>,
         sent: &[(PartitionId, u64)],
         received: ReceivedByTopic,
-    ) -> TopicTally {
+    ) -> (TopicTally, Savings) {
         let last = &self.tally;
         let ms = (cx.now.mono.since(self.at) / 1_000_000).max(1);
         let per_second = |count: u64| count.saturating_mul(1000).div_ceil(ms);
@@ -87,6 +93,7 @@ impl Tallied {
         let kept = kept.map(|(id, share)| (*id, share.carried_over()));
         let mut next = TopicTally { topics: kept.collect(), has_traffic: !sent.is_empty() };
 
+        let mut savings = Savings::new();
         let mut producer_ids = 0;
         for partition in partitions.iter().filter(|partition| partition.is_ready()) {
             let PartitionId { topic, index } = partition.id;
@@ -100,6 +107,12 @@ impl Tallied {
             next.has_traffic |= records > 0 || bytes_in > 0;
             producer_ids += log.producers().len() as u64;
 
+            let size = stored_bytes(cx, log);
+            let saved = log.size_bytes().saturating_sub(size);
+            if saved > 0 {
+                savings.insert(partition.id, saved);
+            }
+
             let tiered =
                 tiering.and_then(|tiering| tiering.size(partition.id, log)).unwrap_or_default();
             let share = next.topics.entry(topic).or_default();
@@ -107,7 +120,7 @@ impl Tallied {
             share.batches_in += partition.batches_in.take();
             share.replicas.push(ReplicaReport {
                 index,
-                size: log.size_bytes() as i64,
+                size: size as i64,
                 log_start: log.log_start_offset().0,
                 high_watermark: log.high_watermark().0,
                 log_end: end,
@@ -142,6 +155,6 @@ impl Tallied {
             share.rates.stored_batches = per_second(share.batches_in.saturating_sub(batches));
             share.rates.stored_bytes = per_second(share.bytes_in.saturating_sub(bytes));
         }
-        next
+        (next, savings)
     }
 }

@@ -7,6 +7,7 @@ use millrace_net::messages::metadata::MetadataResponseTopic;
 
 use super::model::{Leader, can_merge};
 use super::sample::Sample;
+use super::segments::{self, Input};
 use crate::cluster::Cluster;
 use crate::config::{self, Resource};
 use crate::error::CliError;
@@ -14,6 +15,8 @@ use crate::output;
 use crate::topic::preset::{COMPRESSION_TYPE, LOGS_MERGE_MS, MERGE_MS};
 use crate::topic::replication;
 
+const CLEANUP_POLICY: &str = "cleanup.policy";
+const SEGMENT_COMPRESSION: &str = "millrace.segment.compression";
 const GZIP_LEVEL: &str = "compression.gzip.level";
 const ZSTD_LEVEL: &str = "compression.zstd.level";
 /// The codecs in the order of their CPU cost. Some clients read only gzip.
@@ -29,6 +32,10 @@ pub(super) struct Settings {
     merge_ms: u32,
     /// Whether the broker is known to lack merging.
     lacks_merging: bool,
+    /// Whether segments are compressed, or `None` if the broker is known to lack the setting.
+    compresses_segments: Option<bool>,
+    /// Compacted and internal topics ignore that setting.
+    pub allows_segment_compression: bool,
 }
 
 impl Settings {
@@ -37,7 +44,15 @@ impl Settings {
         topic: &MetadataResponseTopic,
     ) -> Result<Self, CliError> {
         let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
-        let keys = [COMPRESSION_TYPE, GZIP_LEVEL, ZSTD_LEVEL, MERGE_MS].map(str::to_owned).to_vec();
+        let keys = [
+            CLEANUP_POLICY,
+            COMPRESSION_TYPE,
+            GZIP_LEVEL,
+            ZSTD_LEVEL,
+            MERGE_MS,
+            SEGMENT_COMPRESSION,
+        ];
+        let keys = keys.map(str::to_owned).to_vec();
         let entries = match config::describe(cluster, &resource, Some(keys)) {
             Err(error) if error.code == Some(ErrorCode::TopicAuthorizationFailed) => {
                 output::warn(&format!("default settings are assumed: {}", error.message()));
@@ -56,6 +71,12 @@ impl Settings {
             zstd_level: value(ZSTD_LEVEL).and_then(|level| level.parse().ok()),
             merge_ms: value(MERGE_MS).and_then(|ms| ms.parse().ok()).unwrap_or(0),
             lacks_merging: !entries.is_empty() && value(MERGE_MS).is_none(),
+            compresses_segments: match value(SEGMENT_COMPRESSION) {
+                Some(codec) => Some(codec.trim() == "zstd"),
+                None => entries.is_empty().then_some(false),
+            },
+            allows_segment_compression: !topic.is_internal
+                && !value(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact")),
         })
     }
 }
@@ -68,6 +89,8 @@ pub(super) struct Layout {
     pub merge_ms: Option<u32>,
     /// The partition count of a new topic, or `None` if the topic stays.
     pub partitions: Option<usize>,
+    /// What the segments hold, if the codec applies to them instead of to batches.
+    pub segments: Option<Input>,
 }
 
 pub(super) struct Change {
@@ -77,16 +100,20 @@ pub(super) struct Change {
     pub command: String,
     /// Whether the cluster has the settings that the command needs.
     pub is_supported: bool,
+    /// Whether the topic already has this saving, which the sampled batches do not show.
+    pub is_applied: bool,
 }
 
-/// Returns the changes with their predictions, the simplest first.
+/// Returns the changes with their predictions: those of batches, the simplest first, and then
+/// those of segments.
 pub(super) fn predict(
     name: &str,
     sample: &Sample,
     settings: &Settings,
     merge_ms: u32,
 ) -> Result<Vec<Change>, CliError> {
-    let compressed = CODECS.map(|codec| Layout { codec, merge_ms: None, partitions: None });
+    let zstd = Layout { codec: Codec::Zstd, merge_ms: None, partitions: None, segments: None };
+    let compressed = CODECS.map(|codec| Layout { codec, ..zstd });
     let mut layouts = compressed.to_vec();
 
     if sample.batches().any(|(batch, _)| can_merge(batch) && batch.arrival_ms.is_some()) {
@@ -97,7 +124,14 @@ pub(super) fn predict(
 
         let merge_ms = merge_ms.max(settings.merge_ms);
         if let partitions @ Some(_) = fewer_partitions(sample, merge_ms) {
-            layouts.push(Layout { codec: Codec::Zstd, merge_ms: Some(merge_ms), partitions });
+            layouts.push(Layout { merge_ms: Some(merge_ms), partitions, ..zstd });
+        }
+    }
+
+    if !sample.blocks.is_empty() {
+        layouts.push(Layout { segments: Some(Input::Unchanged), ..zstd });
+        if segments::has_weak_codec(sample) {
+            layouts.push(Layout { segments: Some(Input::Uncompressed), ..zstd });
         }
     }
 
@@ -106,7 +140,10 @@ pub(super) fn predict(
             layout,
             stored_bytes: layout.stored_bytes(sample, settings)?,
             command: layout.command(name, settings),
-            is_supported: layout.merge_ms.is_none() || !settings.lacks_merging,
+            is_supported: (layout.merge_ms.is_none() || !settings.lacks_merging)
+                && (layout.segments.is_none() || settings.compresses_segments.is_some()),
+            is_applied: layout.segments == Some(Input::Unchanged)
+                && settings.compresses_segments == Some(true),
         })
     };
     layouts.into_iter().map(change).collect()
@@ -123,6 +160,10 @@ fn fewer_partitions(sample: &Sample, merge_ms: u32) -> Option<usize> {
 
 impl Layout {
     fn stored_bytes(self, sample: &Sample, settings: &Settings) -> Result<f64, CliError> {
+        if let Some(input) = self.segments {
+            return segments::stored_bytes(sample, input);
+        }
+
         let level =
             if self.codec == Codec::Gzip { settings.gzip_level } else { settings.zstd_level };
 
@@ -142,6 +183,14 @@ impl Layout {
     }
 
     fn command(self, name: &str, settings: &Settings) -> String {
+        if let Some(input) = self.segments {
+            let command = format!("millrace topic alter {name} --set {SEGMENT_COMPRESSION}=zstd");
+            return match input {
+                Input::Unchanged => command,
+                Input::Uncompressed => format!("{command} --set {COMPRESSION_TYPE}=uncompressed"),
+            };
+        }
+
         let Some(count) = self.partitions else {
             let merge =
                 self.merge_ms.map(|ms| format!(" --set {MERGE_MS}={ms}")).unwrap_or_default();
@@ -159,10 +208,12 @@ impl Layout {
 
     /// Returns the name by which the output refers to the change.
     pub(super) fn name(self) -> String {
-        match (self.partitions, self.merge_ms) {
-            (Some(_), _) => "fewer-partitions".to_owned(),
-            (None, Some(_)) => format!("merge-{}", self.codec.name()),
-            (None, None) => self.codec.name().to_owned(),
+        match (self.segments, self.partitions, self.merge_ms) {
+            (Some(Input::Unchanged), ..) => "segments".to_owned(),
+            (Some(Input::Uncompressed), ..) => "segments-only".to_owned(),
+            (None, Some(_), _) => "fewer-partitions".to_owned(),
+            (None, None, Some(_)) => format!("merge-{}", self.codec.name()),
+            (None, None, None) => self.codec.name().to_owned(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Encodes sampled batches as a leader with other settings would, and measures the result.
 
+use bytes::Bytes;
 use millrace_engine::compression::Level;
 use millrace_engine::merge::{MERGED_BYTES_MAX, SMALL_BYTES_MAX};
 use millrace_engine::{BatchBuilder, BatchSpec, Codec};
@@ -18,8 +19,15 @@ pub(super) struct Leader {
 
 impl Leader {
     /// Returns the bytes that this leader would store for consecutive batches of a partition.
-    pub(super) fn stored_bytes(self, mut batches: &[Batch]) -> Result<usize, CliError> {
+    pub(super) fn stored_bytes(self, all: &[Batch]) -> Result<usize, CliError> {
+        // The other batches are assumed to have their own connections, so they end no window.
+        let (small, others): (Vec<_>, Vec<_>) = all.iter().partition(|batch| can_merge(batch));
         let mut bytes = 0;
+        for batch in others {
+            bytes += self.encoded_bytes(&[batch])?;
+        }
+
+        let mut batches = &small[..];
         let mut previous_ms = None;
         while !batches.is_empty() {
             // A batch that follows a silence opens no window.
@@ -37,20 +45,19 @@ impl Leader {
     }
 
     /// Returns how many of the first batches become one batch.
-    fn merged_count(self, batches: &[Batch]) -> usize {
+    fn merged_count(self, batches: &[&Batch]) -> usize {
         let Some(opened_ms) = batches[0].arrival_ms else { return 1 };
 
         let mut plain_bytes = 0;
         let merged = batches.iter().take_while(|batch| {
             plain_bytes += batch.plain_bytes;
-            can_merge(batch)
-                && plain_bytes <= MERGED_BYTES_MAX
+            plain_bytes <= MERGED_BYTES_MAX
                 && batch.arrival_ms.is_some_and(|ms| ms - opened_ms < self.window_ms)
         });
         merged.count().max(1)
     }
 
-    fn encoded_bytes(self, batches: &[Batch]) -> Result<usize, CliError> {
+    fn encoded_bytes(self, batches: &[&Batch]) -> Result<usize, CliError> {
         if let [batch] = batches
             && (batch.records() == 0 || batch.header.codec() == Ok(self.codec))
         {
@@ -58,17 +65,22 @@ impl Leader {
         }
 
         let spec = BatchSpec { codec: self.codec, level: self.level, ..BatchSpec::default() };
-        let mut builder = BatchBuilder::new(spec);
-        for batch in batches {
-            for entry in batch.open()?.records() {
-                let entry = entry.map_err(|error| damaged(&batch.header, error))?;
-                let record = entry.record;
-                let headers: Vec<_> = record.headers.iter().collect();
-                builder.append(entry.timestamp, record.key, record.value, &headers);
-            }
-        }
-        Ok(builder.build().map_err(|error| CliError::refused(error.to_string()))?.len())
+        Ok(encode(spec, batches)?.len())
     }
+}
+
+/// Builds one batch with the records of several.
+pub(super) fn encode(spec: BatchSpec, batches: &[&Batch]) -> Result<Bytes, CliError> {
+    let mut builder = BatchBuilder::new(spec);
+    for batch in batches {
+        for entry in batch.open()?.records() {
+            let entry = entry.map_err(|error| damaged(&batch.header, error))?;
+            let record = entry.record;
+            let headers: Vec<_> = record.headers.iter().collect();
+            builder.append(entry.timestamp, record.key, record.value, &headers);
+        }
+    }
+    builder.build().map_err(|error| CliError::refused(error.to_string()))
 }
 
 pub(super) fn can_merge(batch: &Batch) -> bool {
@@ -82,19 +94,27 @@ mod tests {
     use super::*;
     use crate::topic::analyze::sample::tests::batch;
 
-    #[test]
-    fn a_modeled_merge_ends_at_the_window_the_size_limits_and_a_producer_id() {
-        let leader = Leader { codec: Codec::Zstd, level: None, window_ms: 100.0 };
-        let mut batches = [0, 0, 99, 100].map(|ms| batch(ms, 10));
-        assert_eq!(leader.merged_count(&batches), 3);
-        assert_eq!(Leader { window_ms: 0.0, ..leader }.merged_count(&batches), 1);
+    const LEADER: Leader = Leader { codec: Codec::Zstd, level: None, window_ms: 100.0 };
 
-        batches[2].header.producer_id = ProducerId(7);
-        assert_eq!(leader.merged_count(&batches), 2);
-        batches[1] = batch(0, SMALL_BYTES_MAX);
-        assert_eq!(leader.merged_count(&batches), 1);
+    #[test]
+    fn a_modeled_merge_ends_at_the_window_and_the_size_limit() {
+        let batches = [0, 0, 99, 100].map(|ms| batch(ms, 10));
+        assert_eq!(LEADER.merged_count(&batches.each_ref()), 3);
+        assert_eq!(Leader { window_ms: 0.0, ..LEADER }.merged_count(&batches.each_ref()), 1);
 
         let burst = [0; 40].map(|ms| batch(ms, MERGED_BYTES_MAX / 32));
-        assert_eq!(leader.merged_count(&burst), 31);
+        assert_eq!(LEADER.merged_count(&burst.each_ref()), 31);
+    }
+
+    #[test]
+    fn idempotent_and_large_batches_pass_a_modeled_window() {
+        let mut batches = [10, 10, SMALL_BYTES_MAX, 10].map(|bytes| batch(0, bytes));
+        batches[1].header.producer_id = ProducerId(7);
+
+        let [first, idempotent, large, last] = &batches;
+        let appends = [&[first, last][..], &[idempotent], &[large]];
+        let expected: usize =
+            appends.iter().map(|parts| LEADER.encoded_bytes(parts).unwrap()).sum();
+        assert_eq!(LEADER.stored_bytes(&batches).unwrap(), expected);
     }
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::changes::Change;
 use super::sample::{Batch, Sample};
+use super::segments::{Input, lacks_full_block};
 use crate::error::CliError;
 use crate::output::{self, Output, grouped, table};
 
@@ -35,7 +36,7 @@ impl Report<'_> {
                 json!(change.layout.name()),
                 json!(format!("{:.1}", change.stored_bytes / records)),
                 json!(format!("{:.1}%", self.saved_percent(change))),
-                json!(change.command),
+                json!(if change.is_applied { "(already set)" } else { &change.command }),
             ]
         };
         let rows: Vec<_> = self.changes.iter().map(row).collect();
@@ -45,6 +46,9 @@ impl Report<'_> {
 
         match self.recommended() {
             Some(change) => output::line(&format!("Recommended: {}", change.command))?,
+            None if self.applied().is_some() => {
+                output::line("This topic compresses its segments. No setting saves much more.")?;
+            }
             None => output::line("No setting of this topic saves much on this cluster.")?,
         }
         self.notes().iter().try_for_each(output::line)
@@ -54,7 +58,7 @@ impl Report<'_> {
     pub(super) fn recommendation(&self) -> Option<String> {
         let change = self.recommended()?;
         Some(format!(
-            "`{}` would store {:.0}% less; see `millrace topic analyze {}`.",
+            "`{}` would write {:.0}% less; see `millrace topic analyze {}`.",
             change.command,
             self.saved_percent(change),
             self.name
@@ -116,6 +120,8 @@ impl Report<'_> {
                 "partitions": change.layout.partitions,
                 "stored_bytes_per_record": rounded(change.stored_bytes / records),
                 "saved_percent": rounded(self.saved_percent(change)),
+                "compresses_segments": change.layout.segments.is_some(),
+                "applied": change.is_applied,
                 "supported": change.is_supported,
                 "command": change.command,
             })
@@ -141,11 +147,20 @@ impl Report<'_> {
         })
     }
 
+    fn applied(&self) -> Option<&Change> {
+        self.changes.iter().find(|change| change.is_applied)
+    }
+
     /// Returns the best change that needs neither another cluster nor another topic.
     fn recommended(&self) -> Option<&Change> {
+        // The compression of segments counts as the simplest, because clients do not notice it.
+        let (of_segments, of_batches): (Vec<_>, Vec<_>) =
+            self.changes.iter().partition(|change| change.layout.segments.is_some());
+
         let mut best = None;
-        let mut best_bytes = self.stored_bytes();
-        for change in &self.changes {
+        let mut best_bytes =
+            self.applied().map_or(self.stored_bytes(), |change| change.stored_bytes);
+        for change in of_segments.into_iter().chain(of_batches) {
             let is_setting = change.is_supported && change.layout.partitions.is_none();
             if is_setting && change.stored_bytes <= best_bytes * WORTHWHILE {
                 best = Some(change);
@@ -159,12 +174,23 @@ impl Report<'_> {
     fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if let Some(Change { layout, .. }) = self.recommended() {
-            if layout.codec != Codec::Gzip {
+            if layout.segments.is_some() {
+                notes.push(
+                    "This shrinks closed segments, but not the traffic. Before a return to Kafka or \
+                     an earlier version, run `millrace log decompress`."
+                        .to_owned(),
+                );
+            } else if layout.codec != Codec::Gzip {
                 notes.push(format!(
                     "Check first that all consumers can read {}. Without a further package, \
                      KafkaJS and kafka-python read only gzip.",
                     layout.codec.name()
                 ));
+            }
+            if layout.segments == Some(Input::Uncompressed) {
+                notes.push(
+                    "Followers and consumers then fetch up to twice as many bytes.".to_owned(),
+                );
             }
             if let Some(ms) = layout.merge_ms {
                 notes.push(format!(
@@ -173,11 +199,11 @@ impl Report<'_> {
             }
         }
 
-        if self.changes.iter().any(|change| !change.is_supported) {
-            notes.push(
-                "This cluster cannot merge batches. Those rows show what Millrace would store."
-                    .to_owned(),
-            );
+        if let Some(change) = self.changes.iter().find(|change| !change.is_supported) {
+            let merging = if change.layout.merge_ms.is_some() { "merge batches or " } else { "" };
+            notes.push(format!(
+                "This cluster cannot {merging}compress segments. Those rows show what Millrace would store."
+            ));
         }
         if self.changes.iter().any(|change| change.layout.partitions.is_some()) {
             notes.push(
@@ -187,10 +213,10 @@ impl Report<'_> {
         }
 
         let idempotent = self.idempotent_percent();
-        if idempotent >= 1.0 {
+        if idempotent >= 1.0 && self.applied().is_none() {
             notes.push(format!(
                 "Idempotent producers wrote {idempotent:.0}% of the bytes. Their batches are never \
-                 merged; a higher linger.ms enlarges them."
+                 merged, which does not affect the compression of segments."
             ));
         }
         if self.sample.batches().any(|(batch, _)| batch.arrival_ms.is_none()) {
@@ -201,6 +227,9 @@ impl Report<'_> {
         }
         if self.sample.observed.is_some() && self.sampled_records() < RECORDS_MIN {
             notes.push("The sample is small. A longer --duration improves it.".to_owned());
+        }
+        if !self.sample.blocks.is_empty() && lacks_full_block(&self.sample) {
+            notes.push("The partitions are short. Full segments will compress better.".to_owned());
         }
         notes
     }

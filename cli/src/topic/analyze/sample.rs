@@ -1,14 +1,16 @@
-//! Reads a bounded sample of a topic's batches, and estimates when each of them arrived.
+//! Reads a bounded sample of a topic's batches.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use millrace_blocks::block::BLOCK_BYTES;
 use millrace_engine::validate::DECOMPRESSED_BYTES_MAX;
-use millrace_engine::{BatchEnd, BatchHeader, BatchIter, BatchView, OpenBatch};
+use millrace_engine::{BatchEnd, BatchHeader, BatchIter, BatchView, Codec, OpenBatch};
 use millrace_net::messages::metadata::MetadataResponseTopic;
 
+use super::arrivals;
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::fetch::fetch;
@@ -21,8 +23,8 @@ use crate::selector::indexes;
 const PARTITIONS_MAX: usize = 32;
 /// The partitions of an idle topic share this many of its latest offsets.
 const STORED_OFFSETS: usize = 64_000;
-/// Timestamps are not arrival times if they span this many times the duration of the arrivals.
-const SPAN_FACTOR_MAX: f64 = 1.25;
+/// A whole block is read from at most this many partitions.
+const BLOCKS_MAX: usize = 16;
 
 /// A range of offsets for each partition index.
 type Ranges = BTreeMap<i32, Range<i64>>;
@@ -56,6 +58,15 @@ impl Batch {
         open(&BatchView::stored(&self.bytes).map_err(|error| damaged(&self.header, error))?)
     }
 
+    pub(super) fn is_compressed(&self) -> bool {
+        self.header.codec() != Ok(Codec::None)
+    }
+
+    /// Returns how much the batch counts toward the size of a sample.
+    pub(super) fn sampled_bytes(&self) -> usize {
+        self.plain_bytes.max(self.bytes.len())
+    }
+
     /// Returns the number of records that a consumer receives.
     pub(super) fn records(&self) -> usize {
         if self.header.is_control() { 0 } else { self.header.record_count.max(0) as usize }
@@ -85,6 +96,8 @@ pub(super) struct Sample {
     pub offsets: BTreeMap<i32, u64>,
     /// The partitions that were read. Each has at least one record.
     pub partitions: Vec<PartitionSample>,
+    /// The result of [`Self::read_blocks`].
+    pub blocks: Vec<PartitionSample>,
 }
 
 impl Sample {
@@ -99,7 +112,7 @@ impl Sample {
         let (topic, ranges, observed) = observe(cluster, name, duration, &mut progress)?;
         let offsets: BTreeMap<_, _> =
             ranges.iter().map(|(index, range)| (*index, length(range))).collect();
-        let chosen = choose(&offsets);
+        let chosen = choose(&offsets, PARTITIONS_MAX);
 
         let mut partitions = Vec::new();
         for (&index, represented) in &chosen {
@@ -122,7 +135,36 @@ impl Sample {
             set_arrivals(&mut batches, observed.map(|time| time.as_secs_f64() * 1e3 * fraction));
             partitions.push(PartitionSample { index, batches, weight: represented / covered });
         }
-        Ok(Self { observed, offsets, partitions })
+        Ok(Self { observed, offsets, partitions, blocks: Vec::new() })
+    }
+
+    /// Reads the latest block's worth of some partitions, including records from before the
+    /// observation. The few records of some seconds would compress much worse than a segment does.
+    #[expect(clippy::cast_possible_truncation, reason = "the count is an estimate")]
+    pub(super) fn read_blocks(
+        &mut self,
+        cluster: &mut Cluster,
+        name: &str,
+    ) -> Result<(), CliError> {
+        let topic = cluster.topic(name, Cluster::NO_CREATE)?;
+        let (ends, _) = available_offsets(cluster, &topic, &indexes(&topic), LATEST)?;
+        let (starts, _) = available_offsets(cluster, &topic, &indexes(&topic), EARLIEST)?;
+        let offset_bytes = self.total(Batch::sampled_bytes) / sum(&self.offsets);
+        let block_offsets = (f64::from(BLOCK_BYTES) / offset_bytes).ceil() as i64;
+
+        for (index, represented) in choose(&self.offsets, BLOCKS_MAX) {
+            // The partition may have become unavailable or empty since it was sampled.
+            let Some((&start, &end)) = starts.get(&index).zip(ends.get(&index)) else { continue };
+            let range = start.max(end.saturating_sub(block_offsets))..end;
+            let (batches, covered) = read(cluster, &topic, index, range, BLOCK_BYTES as usize)
+                .map_err(|error| error.hint(format!("while reading {name} partition {index}")))?;
+
+            if !batches.is_empty() {
+                let weight = represented / length(&covered) as f64;
+                self.blocks.push(PartitionSample { index, batches, weight });
+            }
+        }
+        Ok(())
     }
 
     /// Returns each batch with its weight.
@@ -207,15 +249,15 @@ fn observe(
 ///
 /// If there are too many, it takes those at equal steps through all offsets, so that a partition
 /// with much of the traffic is never missed.
-fn choose(offsets: &BTreeMap<i32, u64>) -> BTreeMap<i32, f64> {
+fn choose(offsets: &BTreeMap<i32, u64>, count_max: usize) -> BTreeMap<i32, f64> {
     let active = offsets.iter().filter(|(_, count)| **count > 0);
     let mut active: Vec<_> = active.map(|(index, count)| (*index, *count as f64)).collect();
-    if active.len() <= PARTITIONS_MAX {
+    if active.len() <= count_max {
         return active.into_iter().collect();
     }
     active.sort_by(|a, b| a.1.total_cmp(&b.1));
 
-    let step = sum(offsets) / PARTITIONS_MAX as f64;
+    let step = sum(offsets) / count_max as f64;
     let mut until_next = step / 2.0;
     let mut chosen: BTreeMap<i32, f64> = BTreeMap::new();
     for (index, count) in active {
@@ -246,7 +288,7 @@ fn read(
             let batch = Batch::new(&view)?;
             covered.start = covered.start.min(batch.header.base_offset.0);
             covered.end = view.header.next_offset().0;
-            bytes_left = bytes_left.saturating_sub(batch.plain_bytes.max(batch.bytes.len()));
+            bytes_left = bytes_left.saturating_sub(batch.sampled_bytes());
             batches.push(batch);
 
             if bytes_left == 0 || covered.end >= range.end {
@@ -264,24 +306,11 @@ fn read(
     }
 }
 
-/// Estimates the arrival times. `observed_ms` is the time that the batches took at the observed rate.
-///
-/// Timestamps are preferred, because they show bursts. They are sorted, because the producers'
-/// clocks differ. If they contradict the observation, as those of a backlog do, the batches are
-/// spread evenly.
 fn set_arrivals(batches: &mut [Batch], observed_ms: Option<f64>) {
-    let mut timestamps: Vec<_> = batches.iter().map(|batch| batch.header.max_timestamp).collect();
-    timestamps.sort_unstable();
-    let (Some(&first), Some(&last)) = (timestamps.first(), timestamps.last()) else { return };
-
-    let is_plausible =
-        first > 0 && observed_ms.is_none_or(|ms| (last - first) as f64 <= ms * SPAN_FACTOR_MAX);
-    for (position, batch) in batches.iter_mut().enumerate() {
-        batch.arrival_ms = if is_plausible {
-            Some((timestamps[position] - first) as f64)
-        } else {
-            observed_ms.map(|ms| ms * position as f64 / timestamps.len() as f64)
-        };
+    let timestamps: Vec<_> = batches.iter().map(|batch| batch.header.max_timestamp).collect();
+    let arrivals = arrivals::estimate(&timestamps, observed_ms).unwrap_or_default();
+    for (batch, ms) in batches.iter_mut().zip(arrivals) {
+        batch.arrival_ms = Some(ms);
     }
 }
 
@@ -300,25 +329,11 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn timestamps_give_the_arrivals_unless_the_observation_contradicts_them() {
-        let arrivals = |timestamps: [i64; 3], observed_ms| {
-            let mut batches = timestamps.map(|timestamp| batch(timestamp, 1));
-            set_arrivals(&mut batches, observed_ms);
-            batches.map(|batch| batch.arrival_ms)
-        };
-
-        assert_eq!(arrivals([12, 10, 90], Some(90.0)), [0.0, 2.0, 80.0].map(Some));
-        assert_eq!(arrivals([10, 5_000, 9_000], Some(90.0)), [0.0, 30.0, 60.0].map(Some));
-        assert_eq!(arrivals([i64::MIN, -1, i64::MAX], Some(90.0)), [0.0, 30.0, 60.0].map(Some));
-        assert_eq!(arrivals([-1; 3], None), [None; 3]);
-    }
-
-    #[test]
     fn a_hot_partition_among_many_is_chosen_with_its_weight() {
         let mut offsets: BTreeMap<_, _> = (0..=1_600).map(|index| (index, 1)).collect();
         offsets.insert(777, 1_600);
 
-        let chosen = choose(&offsets);
+        let chosen = choose(&offsets, PARTITIONS_MAX);
         assert_eq!(chosen.len(), 1 + PARTITIONS_MAX / 2);
         assert_eq!(chosen.get(&777), Some(&1_600.0));
     }

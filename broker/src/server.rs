@@ -211,6 +211,7 @@ impl Server {
         let tls = keystores::open_all(config, sys::now().wall)?;
         let (token_keys, refreshers) = token_keys::fetch_all(config)?;
         let (directories, locks) = Directories::lock(&loaded, machine)?;
+        directories.record_drill(&View::of(&loaded.statics))?;
         directories.probe();
 
         let cpus = PinnedCpus::claim(shards, machine.cpus);

@@ -65,6 +65,9 @@ fn stall_reason(sources: &MetricSources) -> Option<&'static str> {
 
 /// Responds to `/readyz`, `/caughtup` or `/insync`.
 pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
+    if let Some(reason) = sources.counters_of_shard_0().and_then(|shard| shard.idle_reason.get()) {
+        return not_ready(reason);
+    }
     if let Some(reason) = stall_reason(sources) {
         return not_ready(reason);
     }

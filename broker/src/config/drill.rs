@@ -1,14 +1,21 @@
 //! `millrace.drill.nodes`, which confines restored copies of a cluster's nodes to each other.
 //!
 //! A copy has its original's ids, and its metadata has the original's addresses. It therefore dials
-//! only the listed addresses, and never writes to the object store.
+//! only the listed addresses, and never writes to the object store. A file in each of its
+//! directories keeps it from starting without the setting.
 
+use std::path::Path;
+
+use super::broker::BrokerConfig;
 use super::key::{ListKey, setting};
-use super::layers::ConfigError;
+use super::layers::{ConfigError, ReadFile};
 use super::membership::{CONTROLLER_SETTINGS, address};
 use super::view::View;
 
-const NODES: ListKey = setting!("millrace.drill.nodes");
+pub(crate) const NODES: ListKey = setting!("millrace.drill.nodes");
+
+/// The empty file that marks a directory as a drill's copy. Only the operator removes it.
+pub(crate) const MARKER_FILE: &str = "millrace.drill";
 
 /// The reason why a node does not dial an address that [`permits`] rejects.
 pub(crate) const NOT_LISTED: &str = "the address is not in millrace.drill.nodes";
@@ -38,4 +45,25 @@ pub(super) fn check(view: &View<'_>) -> Result<(), ConfigError> {
         }
     }
     Ok(())
+}
+
+/// Rejects a drill's directories if the setting is missing. The node would otherwise take itself
+/// for one that has moved, and contact the original cluster.
+pub(super) fn check_directories(
+    view: &View<'_>,
+    config: &BrokerConfig,
+    read: ReadFile,
+) -> Result<(), ConfigError> {
+    if is_enabled(view) {
+        return Ok(());
+    }
+
+    let directories = config.log_dirs.iter().chain([&config.metadata_log_dir]);
+    let mut markers = directories.map(|dir| Path::new(dir).join(MARKER_FILE));
+    let Some(marker) = markers.find(|path| read(path).is_ok()) else { return Ok(()) };
+    Err(ConfigError::Invalid(format!(
+        "this node is the copy of a restore drill, so it needs {NODES}. To let it replace an \
+         original that is gone for good, delete {}",
+        marker.display()
+    )))
 }

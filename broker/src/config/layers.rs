@@ -299,6 +299,9 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     statics.copy_to_alias("node.id", "broker.id");
     statics.copy_to_alias("broker.id", "node.id");
     let config = BrokerConfig::resolve(&super::View::of(&statics))?;
+    if let Some(read) = inputs.read {
+        super::drill::check_directories(&super::View::of(&statics), &config, read)?;
+    }
 
     warnings.extend(unknown_listeners(&statics, &config.listeners));
     warnings.extend(without_tls(&statics, &config.listeners));

@@ -165,6 +165,8 @@ macro_rules! counters {
             pub(crate) savings: Published<Savings>,
             /// Why no node of the cluster may be restarted now (shard 0 only).
             pub restart_blocker: Published<Option<String>>,
+            /// Why this node has given up its startup without exiting (shard 0 only).
+            pub(crate) idle_reason: std::sync::OnceLock<String>,
             /// The address of a cluster that this node has to join (shard 0 only).
             pub discovered_cluster: Published<Option<String>>,
         }
@@ -197,6 +199,7 @@ macro_rules! counters {
                     topics: Published::default(),
                     savings: Published::default(),
                     restart_blocker: Published::default(),
+                    idle_reason: std::sync::OnceLock::new(),
                     discovered_cluster: Published::default(),
                 }
             }

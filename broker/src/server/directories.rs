@@ -22,7 +22,7 @@ use millrace_uring::{
 use tracing::{info, warn};
 
 use super::Machine;
-use crate::config::Loaded;
+use crate::config::{Loaded, View, drill};
 use crate::logging::target;
 use crate::setup::LogDir;
 use crate::shard::lifecycle::errors::failure_text;
@@ -142,6 +142,30 @@ impl Directories {
         self.log_dirs.iter().chain(&self.metadata_dir)
     }
 
+    /// Marks the directories if the node takes part in a restore drill. They are locked by now, so
+    /// a mistaken path cannot mark those of a running original.
+    pub(super) fn record_drill(&self, view: &View<'_>) -> Result<(), DirectoryError> {
+        if !drill::is_enabled(view) {
+            return Ok(());
+        }
+
+        for dir in self.all().filter(|dir| dir.failure.is_none()) {
+            write_drill_marker(&dir.path).map_err(|error| DirectoryError::Unavailable {
+                setting: drill::NODES.name(),
+                name: dir.name.clone(),
+                error,
+            })?;
+        }
+
+        info!(
+            target: target::CLUSTER,
+            "this node is in a restore drill: it connects to no nodes but {}, and writes to no \
+             object store",
+            view.list(drill::NODES).join(", ")
+        );
+        Ok(())
+    }
+
     /// Chooses the append method of each log directory, from the results of `millrace tune probe`
     /// if they exist and otherwise by a short measurement. A directory that cannot be probed, for
     /// example because it is full, keeps the default for its file system.
@@ -229,6 +253,12 @@ fn protect_credentials(log_dir: &Path) {
             );
         }
     }
+}
+
+#[expect(clippy::disallowed_types, reason = "no shard runs yet")]
+fn write_drill_marker(dir: &Path) -> std::io::Result<()> {
+    std::fs::File::create(dir.join(drill::MARKER_FILE))?.sync_all()?;
+    std::fs::File::open(dir)?.sync_all()
 }
 
 fn identity(path: &Path) -> std::io::Result<(u64, u64)> {

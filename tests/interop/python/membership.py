@@ -9,6 +9,7 @@ import select
 import shutil
 import signal
 import socket
+import subprocess
 import time
 
 from broker import run
@@ -251,6 +252,8 @@ def stored_objects(it):
 
 def await_idle(it, copy):
     it.wait("the copy stays idle", lambda: "this node is a copy and stays idle" in copy.said())
+    command = [copy.program, "health", "insync", "--admin", f"127.0.0.1:{copy.admin_port}"]
+    it.wait("/insync says why", lambda: "is a copy" in subprocess.run(command, capture_output=True, text=True).stderr)
 
 
 def copies_with_their_own_list_replace_no_original(it):
@@ -295,6 +298,7 @@ def a_drill_touches_neither_the_old_addresses_nor_the_store(it):
     it.wait("two copies serve", lambda: all(copy.get("/readyz") for copy in copies[1:]))
     it.wait("the page skips the original", lambda: "not in millrace.drill.nodes" in copies[1].get("/cluster"))
     it.start(copies[0], *copies)
+    it.checks.true("the drill is logged", "this node is in a restore drill" in copies[0].said())
     it.checks.equal("the old addresses with a connection", select.select(listeners, [], [], 0)[0], [])
 
     it.write(numbers(10, 20))
@@ -303,7 +307,17 @@ def a_drill_touches_neither_the_old_addresses_nor_the_store(it):
     admin.delete_topics(["t"])["t"].result(30)
     for copy in copies:
         copy.stop()
+        del copy.settings["millrace.drill.nodes"]
+        copy.launch(*copies)
+        it.checks.equal("the status without the setting", copy.process.process.wait(60), os.EX_CONFIG)
+        it.checks.true("the error names the marker", f"delete {copy.data}/millrace.drill" in copy.said())
+    it.checks.equal("the old addresses with a connection", select.select(listeners, [], [], 0)[0], [])
     it.checks.equal("the store", {path: os.stat(path).st_mtime_ns for path in stored_objects(it)}, before)
+
+    for copy, listener in zip(copies, listeners, strict=True):
+        listener.close()
+        os.remove(f"{copy.data}/millrace.drill")
+    start_together(it, copies)
 
 
 def nodes_move_one_at_a_time_with_only_the_new_addresses(it):

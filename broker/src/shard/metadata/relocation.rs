@@ -158,14 +158,16 @@ impl MetadataMut<'_> {
     /// Ends this copy's startup. It still responds to probes, by which other copies recognize
     /// themselves even if their own originals are down.
     pub(super) fn stay_idle(&mut self, original: &Responder) {
-        error!(
-            target: target::CLUSTER,
+        let reason = format!(
             "this node is a copy and stays idle, because node {} of its cluster still runs at {}. \
              For a restore drill, set millrace.drill.nodes to the addresses of the copies. To \
              replace the original, stop it and restart this node",
             original.node_id,
             host_and_port(&original.host, original.port)
         );
+        error!(target: target::CLUSTER, "{reason}");
+        self.cx.counters.idle_reason.get_or_init(|| reason);
+
         self.state.relocation.check = Check::Failed;
         self.network.close_channel(self.cx, PREVIOUS_ADDRESS);
         self.stop_probes();

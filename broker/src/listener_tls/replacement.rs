@@ -52,13 +52,13 @@ pub(crate) enum ReplacementError {
     #[error(
         "nodes with the new key store and trust store would not accept each other ({}); the \
          certificate must name this node's host, and the trust store must hold its CA",
-        .0.0
+        .0.reason()
     )]
     Inconsistent(Failure),
     #[error(
         "this node and those with the current key store and trust store would not accept each \
          other ({}); while the CA changes, every trust store must hold both CAs",
-        .0.0
+        .0.reason()
     )]
     Incompatible(Failure),
 }

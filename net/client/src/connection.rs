@@ -11,7 +11,7 @@ use millrace_net::messages::sasl_authenticate::{
 use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
 use millrace_net::{ErrorCode, Request};
 use millrace_sasl::client::Login;
-use millrace_tls::Certificate;
+use millrace_tls::{Certificate, Failure};
 use millrace_wire::Writer;
 
 use crate::credentials::Credentials;
@@ -79,10 +79,9 @@ impl Connection {
     /// Completes the TLS handshake, so that a certificate problem is not reported as a failed request.
     pub(crate) fn finish_handshake(&mut self) -> Result<(), Error> {
         self.stream.finish_handshake().map_err(|error| {
-            Error::new(
-                ErrorKind::Tls,
-                format!("TLS handshake with {} failed: {error}", self.address),
-            )
+            let reason = Failure::within(&error).map_or(error.to_string(), |tls| tls.reason());
+            let message = format!("TLS handshake with {} failed: {reason}", self.address);
+            Error::new(ErrorKind::Tls, message)
         })
     }
 

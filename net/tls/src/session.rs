@@ -20,7 +20,7 @@ use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, UnbufferedConnectionCommon, UnbufferedStatus,
 };
-use rustls::{ClientConfig, Error, ProtocolVersion, ServerConfig};
+use rustls::{CertificateError, ClientConfig, Error, ProtocolVersion, ServerConfig};
 
 use crate::acceptor::suite_name;
 use crate::records::Records;
@@ -40,6 +40,26 @@ pub enum Phase {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure(pub rustls::Error);
 
+impl Failure {
+    /// Returns the failure within an error of a blocking TLS stream.
+    pub fn within(error: &std::io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref().cloned().map(Self)
+    }
+
+    /// Describes the failure for either side. `Display` takes the peer for a client.
+    pub fn reason(&self) -> String {
+        let cause = if self.0 == CertificateError::UnknownIssuer.into() {
+            "its CA is not in the trust store"
+        } else if self.0 == CertificateError::BadSignature.into() {
+            "its signature does not match, probably because it is from another CA with the same \
+             name as a trusted one"
+        } else {
+            return self.0.to_string();
+        };
+        format!("invalid peer certificate: {cause}")
+    }
+}
+
 impl std::fmt::Display for Failure {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a library's enum, which may grow")]
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -57,7 +77,7 @@ impl std::fmt::Display for Failure {
             Error::AlertReceived(Alert::BadCertificate) => {
                 f.write_str("the client rejected the certificate: it may not contain the host name")
             }
-            other => write!(f, "{other}"),
+            _ => f.write_str(&self.reason()),
         }
     }
 }

@@ -164,7 +164,7 @@ impl Network {
 
         let session = connector
             .session(host)
-            .map_err(|failure| PeerSecurityError::TlsSession(failure.0.to_string()))?;
+            .map_err(|failure| PeerSecurityError::TlsSession(failure.reason()))?;
         let tls = TlsChannel::dialing(socket, session, &cx.pool);
         Ok(PeerSecurity { tls: Some(Box::new(tls)), ..PeerSecurity::default() })
     }
@@ -204,7 +204,7 @@ impl Network {
                     Event::Sent => self.continue_sending(cx, channel),
                     Event::Closed => self.fail_channel(cx, channel),
                     Event::Failed(failure) => {
-                        self.log_failure(channel, &failure.0.to_string());
+                        self.log_failure(channel, &failure.reason());
                         self.fail_channel(cx, channel);
                     }
                 }

@@ -18,7 +18,7 @@ use millrace_net::messages::api_versions::FindingReport;
 use millrace_replication::Image;
 use millrace_uring::sys;
 
-use self::connections::{Dialer, Target};
+use self::connections::{Access, Attempt, DialError, Dialer};
 use super::keystores::{self, ListenerTlsError};
 use super::token_keys::{self, JwksError};
 use crate::config::{BrokerConfig, PeerConfig};
@@ -101,12 +101,15 @@ impl Checker {
         }
 
         for (target, current, next) in attempts {
-            let failed = |check, error| connection_finding(check, target, &error);
-            if let Some(Err(error)) = current.map(connections::Attempt::wait) {
-                findings.push(failed(FailoverCheck::NewConnectionFails, error));
-            } else if let Some(Err(error)) = next.map(connections::Attempt::wait) {
-                findings.push(failed(FailoverCheck::RestartWouldFail, error));
-            }
+            let (check, error) = match (current.map(Attempt::wait), next.map(Attempt::wait)) {
+                (Some(Err(error)), _) => (FailoverCheck::NewConnectionFails, error),
+                (_, Some(Err(error))) => (FailoverCheck::RestartWouldFail, error),
+                (Some(Ok(Access::Confirmed)), Some(Ok(Access::Unconfirmed))) => {
+                    (FailoverCheck::RestartWouldFail, DialError::NotANode)
+                }
+                _ => continue,
+            };
+            findings.push(finding(check, format_args!("no connection to {target}: {error}")));
         }
         findings
     }
@@ -168,14 +171,6 @@ impl Checker {
 
 fn has_loaded_files(tls: &ListenerTls) -> bool {
     StoreFiles::read(&tls.config(), keystores::read).is_ok_and(|files| tls.has_files(&files))
-}
-
-fn connection_finding(
-    check: FailoverCheck,
-    target: &Target,
-    error: &connections::DialError,
-) -> FindingReport {
-    finding(check, format_args!("no connection to {target}: {error}"))
 }
 
 fn finding(check: FailoverCheck, summary: impl ToString) -> FindingReport {

@@ -16,6 +16,8 @@ const SURVIVES: &str = "survives the loss of any one node: yes";
 const NOT_LOADED: &str = "[certificate-not-loaded]";
 const RESTART_FAILS: &str = "[restart-would-fail]";
 const CONNECTION_FAILS: &str = "[new-connection-fails]";
+const OTHER_CA: &str = "from another CA with the same name";
+const NOT_A_NODE: &str = "does not count as a node";
 
 /// Writes the usual files, and the certificates of another CA to `next`.
 fn directory() -> TempDir {
@@ -77,7 +79,7 @@ fn a_certificate_from_another_ca_is_refused_until_that_ca_is_trusted() {
     for node in &nodes {
         node.wait_for_log("would not accept each other");
     }
-    await_report(dir, &nodes[0], &[SURVIVES, NOT_LOADED, RESTART_FAILS], &[]);
+    await_report(dir, &nodes[0], &[SURVIVES, NOT_LOADED, RESTART_FAILS, OTHER_CA], &[]);
 
     for trusted in [&["certs/ca.pem", "next/ca.pem"][..], &["next/ca.pem"]] {
         install(dir, "certs/ca.pem", trusted);
@@ -127,6 +129,9 @@ fn doctor_names_the_files_with_which_a_restart_would_fail() {
     let nodes = three_nodes(dir);
     let expect = |text| await_report(dir, &nodes[0], &[RESTART_FAILS, text], &[CONNECTION_FAILS]);
 
+    install(dir, "node.properties", &["guest.properties"]);
+    expect(NOT_A_NODE);
+
     install(dir, "node.properties", &["wrong.properties"]);
     expect("SASL_AUTHENTICATION_FAILED");
 
@@ -135,6 +140,18 @@ fn doctor_names_the_files_with_which_a_restart_would_fail() {
 
     fs::write(dir.join("node.properties"), "num.partitions=many").unwrap();
     expect("--check-config");
+}
+
+#[test]
+fn doctor_names_a_listed_node_user_that_the_authorizer_denies() {
+    let root = directory();
+    let dir = root.path();
+    fs::write(dir.join("listed"), "millrace.node.principals=User:guest\n").unwrap();
+    install(dir, "node.properties", &["node.properties", "listed"]);
+    let nodes = three_nodes(dir);
+
+    install(dir, "node.properties", &["guest.properties", "listed"]);
+    await_report(dir, &nodes[0], &[RESTART_FAILS, NOT_A_NODE], &[CONNECTION_FAILS]);
 }
 
 #[test]
@@ -148,7 +165,7 @@ fn a_starting_node_loads_repaired_stores() {
 
     write_foreign_properties(dir);
     let third = start(dir, 2, "foreign", &listen, &["--shards=1"]);
-    third.wait_for_log("invalid peer certificate");
+    third.wait_for_log(OTHER_CA);
 
     repair_foreign_stores(dir);
     await_survival(dir, &nodes[0]);
@@ -170,7 +187,7 @@ fn a_node_that_waits_for_a_new_cluster_loads_repaired_stores() {
     command.args(["--admin=127.0.0.1:0", "--listen", &second, &join]).stdout(Stdio::null());
     let _second = Process::spawn(command.stderr(fs::File::create(dir.join("log")).unwrap()));
     wait_until("the handshake fails", || {
-        fs::read_to_string(dir.join("log")).unwrap().contains("invalid peer certificate")
+        fs::read_to_string(dir.join("log")).unwrap().contains(OTHER_CA)
     });
 
     repair_foreign_stores(dir);

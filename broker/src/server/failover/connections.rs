@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use millrace_client::{Client, Connection, Security};
-use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller};
+use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::Image;
 use millrace_text::host_and_port;
 
@@ -31,6 +31,8 @@ pub(super) struct Target {
     node: Option<i32>,
     address: String,
     cluster_id: Arc<str>,
+    /// Whether a voter serves the controller APIs there, which only nodes may call.
+    is_voter: bool,
 }
 
 impl fmt::Display for Target {
@@ -53,7 +55,12 @@ pub(super) fn targets(setup: &Setup, image: &Image) -> BTreeSet<Target> {
         let address = host_and_port(host, port);
         if node != Some(setup.node_id) && drill::permits(&View::of(&setup.statics), &address) {
             let cluster_id = Arc::clone(&view.id);
-            targets.insert(Target { listener: listener.to_owned(), node, address, cluster_id });
+            let voter = view.voters.iter().find(|voter| Some(voter.id.0) == node);
+            let endpoint = voter.and_then(|voter| voter.endpoints.first());
+            let is_voter = node.is_none() || endpoint.is_some_and(|(name, ..)| name == listener);
+
+            let listener = listener.to_owned();
+            targets.insert(Target { listener, node, address, cluster_id, is_voter });
         }
     };
 
@@ -91,10 +98,24 @@ pub(super) enum DialError {
     Socket(#[from] io::Error),
     #[error("another node responds there")]
     OtherNode,
+    #[error(
+        "this node's user or certificate does not count as a node there; add it to \
+         millrace.node.principals on every node, or to super.users with an authorizer"
+    )]
+    NotANode,
     #[error("it did not respond within {} s", TIMEOUT.as_secs())]
     Timeout,
     #[error("this node cannot start a thread for it")]
     NoThread,
+}
+
+/// What a working connection shows about this node's permissions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// A voter and its authorizer accept the connection as a node's.
+    Confirmed,
+    /// The peer does not confirm that. Apache Kafka and earlier versions never do.
+    Unconfirmed,
 }
 
 /// Runs each connection on a thread of its own.
@@ -106,7 +127,7 @@ pub(super) struct Dialer {
 
 /// A connection in progress.
 pub(super) struct Attempt {
-    result: Receiver<Result<(), DialError>>,
+    result: Receiver<Result<Access, DialError>>,
     deadline: Instant,
 }
 
@@ -136,7 +157,7 @@ impl Dialer {
 }
 
 impl Attempt {
-    pub(super) fn wait(self) -> Result<(), DialError> {
+    pub(super) fn wait(self) -> Result<Access, DialError> {
         match self.result.recv_timeout(self.deadline.saturating_duration_since(Instant::now())) {
             Ok(result) => result,
             Err(RecvTimeoutError::Timeout) => Err(DialError::Timeout),
@@ -145,7 +166,11 @@ impl Attempt {
     }
 }
 
-fn dial(target: &Target, security: &Security, client_id: &'static str) -> Result<(), DialError> {
+fn dial(
+    target: &Target,
+    security: &Security,
+    client_id: &'static str,
+) -> Result<Access, DialError> {
     let connection = Connection::open(&target.address, security, client_id)?;
     connection.socket().set_read_timeout(Some(TIMEOUT))?;
     let mut client = Client::new(connection, security)?;
@@ -159,5 +184,14 @@ fn dial(target: &Target, security: &Security, client_id: &'static str) -> Result
     if response.error_code == ErrorCode::RebootstrapRequired.code() {
         return Err(DialError::OtherNode);
     }
-    Ok(millrace_client::Error::check(&target.address, response.error_code, None)?)
+    millrace_client::Error::check(&target.address, response.error_code, None)?;
+    if !target.is_voter {
+        return Ok(Access::Unconfirmed);
+    }
+
+    if !response.api_keys.iter().any(|api| api.api_key == ApiKey::Vote.code()) {
+        return Err(DialError::NotANode);
+    }
+    // A node reports its clock only to an authorized node.
+    Ok(if response.clock_ms == 0 { Access::Unconfirmed } else { Access::Confirmed })
 }

@@ -36,6 +36,7 @@ class Node:
         # What its command line begins with.
         self.wrapper = []
         self.program = MILLRACE
+        self.arguments = []
         # Its listeners, if it has more than `address`.
         self.listen = None
         self.process = None
@@ -54,7 +55,7 @@ class Node:
         command = ["cluster", "join", ",".join(it.address for it in joins)] if joins else ["serve"]
         command += ["--listen", self.listen or self.address, "--admin", f"127.0.0.1:{self.admin_port}", "--data-dir", self.data]
         command += [f"--set={name}={value}" for name, value in self.settings.items()]
-        command += os.environ.get("MILLRACE_ARGS", "").split()
+        command += self.arguments + os.environ.get("MILLRACE_ARGS", "").split()
         self.process = Process(f"node-{self.port}", [*self.wrapper, self.program, *command], self.folder)
         return self
 

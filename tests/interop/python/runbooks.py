@@ -18,7 +18,7 @@ from string import Template
 
 import survival
 from broker import INTEROP, Process, run
-from nodes import MILLRACE, numbers, play
+from nodes import MILLRACE, Cluster, Node, numbers, play
 from ports import free_port
 
 PAGE = Path(INTEROP, "../../docs/RUNBOOKS.md").read_text()
@@ -89,9 +89,11 @@ def three_nodes(it, **config):
 
 def survives_without(it, book, node):
     """The other nodes accept writes, have the earlier records, and can change the metadata."""
-    options = ["-b", it.config(**book.client)["bootstrap.servers"]]
+    config = it.config(**book.client)
+    options = ["-b", config["bootstrap.servers"]]
+    options += [f"--property={name}={value}" for name, value in config.items() if name.startswith(("security", "sasl"))]
     if authority := book.client.get("ssl_ca_location"):
-        options += ["--property=security.protocol=SSL", f"--property=ssl.truststore.location={authority}"]
+        options += [f"--property=ssl.truststore.location={authority}"]
     millrace = survival.client(MILLRACE, *options)
 
     survival.check(millrace, node.id, node.kill)
@@ -233,6 +235,70 @@ def change_to_tls_between_the_nodes(it, book):
     addresses = ",".join(tls.values())
     book.client = {"bootstrap_servers": addresses, "security_protocol": "SSL", "ssl_ca_location": f"{certs}/ca.pem"}
     return nodes[0]
+
+
+def change_the_scram_password_of_the_nodes(it: Cluster, book: Runbook) -> Node:
+    mechanism = "SCRAM-SHA-256"
+    it.settings |= REPLICATED | {
+        "inter.broker.listener.name": "SASL_PLAINTEXT", "sasl.enabled.mechanisms": mechanism,
+        "sasl.mechanism.inter.broker.protocol": mechanism}
+    first, *others = nodes = [it.node() for _ in range(3)]
+    internal = {node: f"127.0.0.1:{free_port()}" for node in nodes}
+    config = Path(it.folder, "nodes.properties")
+    for node in nodes:
+        # Only a change in a file is visible to a running node.
+        node.arguments = ["--config", str(config)]
+        node.listen = f"PLAINTEXT://{node.address},SASL_PLAINTEXT://{internal[node]}"
+
+    def log_in_as(user: str) -> None:
+        module = "org.apache.kafka.common.security.scram.ScramLoginModule"
+        config.write_text(f'sasl.jaas.config={module} required username="{user}" password="{user}-secret";')
+
+    def create(user: str) -> None:
+        password = Path(it.folder, "password")
+        password.write_text(f"{user}-secret")
+        book.run(0, first, NEW=user, MECHANISM=mechanism, PASSWORD_FILE=str(password))
+
+    def restart(node: Node) -> None:
+        it.checks.true("the node stops cleanly", node.stop())
+        Runbook(it, "restart_or_upgrade_the_nodes").run(0, node.launch())
+
+    def reports(*texts: str) -> bool:
+        _, report = it.tool("doctor")
+        return all(text in report for text in texts)
+
+    log_in_as("old")
+    it.start(first)
+    create("old")
+    for node in others:
+        node.settings["millrace.join"] = internal[first]
+        it.start(node)
+    it.topic(it.grow(3))
+    it.write(numbers(0, 10))
+
+    create("new")
+    log_in_as("new")
+    it.wait("doctor finds that step 2 is missing", lambda: reports("[restart-would-fail]", "millrace.node.principals"))
+
+    log_in_as("old")
+    for node in nodes:
+        node.settings |= book.settings(1, OLD="old", NEW="new")
+        restart(node)
+
+    log_in_as("new")
+    it.wait("doctor accepts the new user", lambda: not reports("[restart-would-fail]"))
+    for node in nodes:
+        restart(node)
+    book.run(2, first, OLD="old")
+
+    # The listener without a login has only served the commands above.
+    for node in nodes:
+        del node.settings["millrace.node.principals"]
+        node.listen = f"SASL_PLAINTEXT://{internal[node]}"
+        restart(node)
+    book.client = {"bootstrap_servers": ",".join(internal.values()), "security_protocol": "SASL_PLAINTEXT",
+                   "sasl_mechanism": mechanism, "sasl_username": "new", "sasl_password": "new-secret"}
+    return it.controller()
 
 
 def free_a_full_disk(it, book):

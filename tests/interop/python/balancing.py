@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from broker import run
 from confluent_kafka import Producer
-from nodes import numbers, play
+from nodes import Cluster, numbers, play
 
 # The partitions of each topic and the size of its records. All partitions get equally many records.
 TOPICS = {"logs": (20, 8000), "events": (13, 3000), "audit": (7, 1500), "alerts": (1, 3000), "jobs": (1, 6000)}
@@ -188,6 +188,36 @@ def three_nodes_grow_to_five_and_lose_one(cluster):
         cluster.checks.equal(f"the records of {topic}-{index}", stored, list(range(load.written)))
 
 
+def retention_under_a_constant_load_moves_nothing(cluster: Cluster) -> None:
+    segment_records = 100
+    value = bytes((1 << 20) // segment_records)
+    cluster.settings |= {
+        "millrace.balancer.interval.ms": 1000, "log.flush.start.offset.checkpoint.interval.ms": 250,
+        "log.retention.check.interval.ms": 500, "log.initial.task.delay.ms": 0, "millrace.balancer.mode": "on",
+        "broker.session.timeout.ms": 9000, "replica.lag.time.max.ms": 10_000}
+    nodes = [cluster.add(shards=1) for _ in range(5)]
+    placement = [[nodes[(first + step) % 5] for step in range(3)] for first in range(20)]
+    cluster.topic(*placement, segment_bytes=1 << 20, retention_bytes=1 << 20, file_delete_delay_ms=0)
+
+    # The first node's partitions are half a segment ahead, so it alternates between the most and the fewest bytes.
+    producer = Producer(cluster.config(enable_idempotence=True, batch_size=len(value)))
+    for index, replicas in enumerate(placement):
+        for _ in range(segment_records * (3 if nodes[0] in replicas else 2) // 2):
+            producer.produce("t", value, partition=index)
+
+    active_rounds = 0
+    for _ in range(6 * segment_records):
+        for index in range(len(placement)):
+            producer.produce("t", value, partition=index)
+        cluster.checks.equal("the unacknowledged records", producer.flush(60), 0)
+        active_rounds += nodes[0].metric("balancer_paused") == 0
+        time.sleep(0.2)
+
+    cluster.checks.true("the balancer has seen several teeth", active_rounds > 3 * segment_records)
+    cluster.checks.true("retention has deleted segments", cluster.messages()[0].offset() > 3 * segment_records)
+    cluster.checks.equal("the moves", total(nodes, "moves_total", "leader_moves_total"), 0)
+
+
 def a_drain_waits_for_a_restarting_node(cluster):
     first, second, restarting = cluster.grow(3)
     leaving = cluster.add()
@@ -206,4 +236,10 @@ def a_drain_waits_for_a_restarting_node(cluster):
     cluster.holds(numbers(0, 10))
 
 
-run(lambda folder: play([three_nodes_grow_to_five_and_lose_one, a_drain_waits_for_a_restarting_node], folder))
+SITUATIONS = [
+    three_nodes_grow_to_five_and_lose_one,
+    retention_under_a_constant_load_moves_nothing,
+    a_drain_waits_for_a_restarting_node,
+]
+
+run(lambda folder: play(SITUATIONS, folder))

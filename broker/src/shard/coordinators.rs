@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 use millrace_coordinator::GroupCoordinator;
 use millrace_engine::DeletionCause;
-use millrace_io::deadlines::{Deadlines, earliest};
+use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::{REQUESTS_MAX, Ticket};
 use millrace_io::{Completion, Mono, ShardId, Token};
@@ -160,12 +160,13 @@ impl Coordinators {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        earliest([
-            self.deadlines.next(),
-            self.groups.next_deadline(),
-            self.txns.next_deadline(),
-            self.shares.next_deadline(),
-        ])
+        // This runs three times in each turn, and a build for size would not unroll a loop.
+        let ns = |deadline: Option<Mono>| deadline.map_or(u64::MAX, |at| at.0);
+        let earliest_ns = ns(self.deadlines.next())
+            .min(ns(self.groups.next_deadline()))
+            .min(ns(self.txns.next_deadline()))
+            .min(ns(self.shares.next_deadline()));
+        (earliest_ns != u64::MAX).then_some(Mono(earliest_ns))
     }
 }
 

@@ -194,9 +194,14 @@ impl Shard {
             self.settle();
         }
 
-        self.reads.record(&self.cx.ops[first_op..]);
-        self.replicas.limit_open_files(&mut self.cx, first_op);
-        self.cx.segment_files.translate(self.cx.now, &mut self.cx.ops, first_op);
+        let is_routine = self.cx.ops[first_op..].iter().all(millrace_blocks::is_routine)
+            && self.cx.segment_files.next_deadline().is_none()
+            && !self.replicas.is_file_budget_due(&self.cx);
+        if !is_routine {
+            self.reads.record(&self.cx.ops[first_op..]);
+            self.replicas.limit_open_files(&mut self.cx, first_op);
+            self.cx.segment_files.translate(self.cx.now, &mut self.cx.ops, first_op);
+        }
         std::mem::swap(&mut self.cx.ops, ops);
         self.cx.outbox.flush(ops);
 
@@ -209,11 +214,11 @@ impl Shard {
 
     /// The latest time for the next turn.
     pub fn next_deadline(&self) -> Option<Mono> {
-        earliest([
-            self.next_timer(),
-            self.replicas.wal_deadline(),
-            self.cx.segment_files.next_deadline(),
-        ])
+        let deadline = earliest([self.next_timer(), self.replicas.wal_deadline()]);
+        match self.cx.segment_files.next_deadline() {
+            None => deadline,
+            of_files => earliest([deadline, of_files]),
+        }
     }
 
     #[inline]

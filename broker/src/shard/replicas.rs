@@ -505,6 +505,12 @@ impl Replicas {
         &self.moves
     }
 
+    /// Whether [`Self::limit_open_files`] must be called even in a turn that opens no file.
+    #[inline]
+    pub(crate) fn is_file_budget_due(&self, cx: &Context) -> bool {
+        self.open_files.is_due(cx)
+    }
+
     /// Applies the descriptor budget to the operations of this turn, which start at `first_op`.
     #[inline]
     pub(crate) fn limit_open_files(&mut self, cx: &mut Context, first_op: usize) {

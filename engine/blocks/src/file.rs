@@ -7,9 +7,15 @@ use bytes::Bytes;
 use millrace_io::task::{Io, Priority};
 use millrace_io::{FileRef, IoError};
 
-use crate::block::{self, Header};
+use crate::block::{self, Corrupt, Header};
 use crate::table::{Entry, Table};
 use crate::{BlockCache, CompressedName};
+
+/// Every write and send tests this bit of a file's id, which is cheaper than a downcast.
+const COMPRESSED_ID_BIT: u64 = 1 << 63;
+
+/// How often a block is decoded again after a panic of its worker thread.
+const DECODE_RETRIES: u32 = 3;
 
 /// The driver's handle of a compressed file, with its table.
 #[derive(Debug)]
@@ -52,14 +58,12 @@ impl StoredFile {
         entry: Entry,
         priority: Priority,
     ) -> Result<Bytes, IoError> {
-        let decode = |(header, stored): (Header, Bytes)| block::decode(header, &stored);
-
         // Some kernels end a foreground read early, so a blocking read confirms the corruption.
         for read_priority in [priority, Priority::Background] {
             let length = entry.header.stored_bytes();
             let stored =
                 io.read_with(read_priority, &self.file, entry.stored_position, length).await?;
-            if let Ok(original) = io.compute_with(priority, (entry.header, stored), decode).await? {
+            if let Ok(original) = decode(io, priority, entry.header, stored).await? {
                 return Ok(original.into());
             }
         }
@@ -75,6 +79,22 @@ impl StoredFile {
     }
 }
 
+/// Decodes a block on a worker thread. The log takes an error for a failure of its disk, and stops.
+async fn decode(
+    io: &Io,
+    priority: Priority,
+    header: Header,
+    stored: Bytes,
+) -> Result<Result<Vec<u8>, Corrupt>, IoError> {
+    let run = |(header, stored): (Header, Bytes)| block::decode(header, &stored);
+    for _ in 0..DECODE_RETRIES {
+        if let Ok(decoded) = io.compute_with(priority, (header, stored.clone()), run).await {
+            return Ok(decoded);
+        }
+    }
+    io.compute_with(priority, (header, stored), run).await
+}
+
 /// The content of a [`FileRef`] that no driver may see.
 #[derive(Debug)]
 pub(crate) struct CompressedFile {
@@ -88,7 +108,16 @@ pub(crate) struct CompressedFile {
 }
 
 impl CompressedFile {
+    /// Returns the handle that components hold.
+    pub(crate) fn into_ref(self: Arc<Self>) -> FileRef {
+        FileRef::new(self.id() | COMPRESSED_ID_BIT, Arc::new(self))
+    }
+
     #[inline]
+    pub(crate) const fn is_compressed(file: &FileRef) -> bool {
+        file.id() & COMPRESSED_ID_BIT != 0
+    }
+
     pub(crate) fn of(file: &FileRef) -> Option<&Arc<Self>> {
         file.handle()
     }

@@ -238,26 +238,35 @@ impl<M: Send + 'static> SegmentFiles<M> {
     }
 }
 
-/// Returns false for the operations of ordinary appends and fetches.
-#[inline]
-fn may_concern_segments<M>(op: &Op<M>) -> bool {
+/// Returns whether an operation opens and reads no file, and concerns no compressed segment, like
+/// those of ordinary appends and fetches.
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "every operation passes it")]
+pub fn is_routine<M>(op: &Op<M>) -> bool {
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others are rare, and are examined")]
     match op {
-        Op::Send { chunks, .. } => chunks.iter().any(is_compressed_range),
-        Op::Write { file, .. }
-        | Op::Read { file, .. }
-        | Op::Sync { file, .. }
-        | Op::Prefetch { file, .. } => CompressedFile::of(file).is_some(),
+        Op::Send { chunks, .. } => !chunks.iter().any(is_compressed_range),
+        Op::Write { file, .. } | Op::Sync { file, .. } | Op::Prefetch { file, .. } => {
+            !CompressedFile::is_compressed(file)
+        }
         Op::Receive { .. }
         | Op::ReceiveStop { .. }
         | Op::ReceiveInto { .. }
         | Op::LimitSocket { .. }
-        | Op::MessageBatch { .. } => false,
-        _ => true,
+        | Op::MessageBatch { .. } => true,
+        _ => false,
+    }
+}
+
+fn may_concern_segments<M>(op: &Op<M>) -> bool {
+    if let Op::Read { file, .. } = op {
+        CompressedFile::is_compressed(file)
+    } else {
+        !is_routine(op)
     }
 }
 
 #[inline]
-fn is_compressed_range(chunk: &Chunk) -> bool {
-    matches!(chunk, Chunk::File { file, .. } if CompressedFile::of(file).is_some())
+const fn is_compressed_range(chunk: &Chunk) -> bool {
+    matches!(chunk, Chunk::File { file, .. } if CompressedFile::is_compressed(file))
 }

@@ -31,5 +31,5 @@ mod tests;
 
 pub use cache::BlockCache;
 pub use catalog::{Catalog, Sizes};
-pub use layer::{Event, SegmentFiles};
+pub use layer::{Event, SegmentFiles, is_routine};
 pub use name::{COMPRESSING_SUFFIX, CompressedName, RESTORING_SUFFIX};

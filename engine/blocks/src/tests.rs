@@ -68,8 +68,7 @@ fn read_and_send(segment: &[u8], position: u64, length: u32, cache_bytes: usize)
 
     let mut readers = Readers::default();
     let mut output = Output::<()> { ops: Vec::new(), completions: VecDeque::new() };
-    let chunk =
-        Chunk::File { file: FileRef::new(1, Arc::new(Arc::clone(&file))), position, length };
+    let chunk = Chunk::File { file: Arc::clone(&file).into_ref(), position, length };
     readers.send(
         SOCKET,
         vec![Chunk::Bytes("<".into()), chunk, Chunk::Bytes(">".into())],

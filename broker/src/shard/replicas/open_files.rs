@@ -131,12 +131,17 @@ impl OpenFiles {
         self.in_flight.insert(open.token, open);
     }
 
+    /// Whether the budget must be checked, or the waiting opens retried.
+    #[inline]
+    pub(super) fn is_due(&self, cx: &Context) -> bool {
+        cx.now.mono >= self.check_at || self.is_retry_due
+    }
+
     /// Whether [`Self::submit_opens`] must run in this turn, whose operations start at `first_op`.
     #[inline]
     pub(super) fn has_work(&self, cx: &Context, first_op: usize) -> bool {
-        let has_work = cx.ops[first_op..].iter().any(|op| matches!(op, Op::Open { .. }))
-            || cx.now.mono >= self.check_at
-            || self.is_retry_due;
+        let has_work =
+            cx.ops[first_op..].iter().any(|op| matches!(op, Op::Open { .. })) || self.is_due(cx);
         has_work && cx.setup.shared.descriptors.is_limited()
     }
 

@@ -150,7 +150,7 @@ impl<M: Send + 'static> SegmentFiles<M> {
             self.open_files.retain(|file| file.strong_count() > 0);
         }
         self.open_files.push(Arc::downgrade(&file));
-        FileRef::new(file.id(), Arc::new(file))
+        file.into_ref()
     }
 
     /// Makes all handles of a segment see the changes to its restored file.

@@ -24,6 +24,7 @@ import flow
 import group_types
 import inputs
 import links
+import merging
 import mirrors
 import moves
 import operations
@@ -58,6 +59,7 @@ MUTANTS += zones.MUTANTS
 MUTANTS += mirrors.MUTANTS
 MUTANTS += flow.MUTANTS
 MUTANTS += links.MUTANTS
+MUTANTS += merging.MUTANTS
 MUTANTS += resumption.MUTANTS
 
 

@@ -16,6 +16,7 @@ mod hot_shards;
 mod limiter;
 mod login;
 mod logins;
+mod merge_pacing;
 mod node_traffic;
 mod peer_security;
 mod quota_use;

@@ -267,6 +267,7 @@ impl Replicas {
         if cfg!(debug_assertions) {
             self.partitions.check_invariants();
             self.followers.check_invariants();
+            self.merges.check_invariants();
         }
     }
 
@@ -372,7 +373,7 @@ impl Replicas {
                 self.on_wal_user_message(cx, from, message);
             }
             ReplicaMessage::FromWalOwner(message) => self.on_wal_owner_message(cx, &message),
-            ReplicaMessage::Merge(message) => self.on_merge_message(cx, message),
+            ReplicaMessage::Merge(message) => self.on_merge_message(cx, network, message),
             ReplicaMessage::Space(message) => self.on_space_message(cx, message),
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
             ReplicaMessage::SharedCall(call) => {

@@ -216,7 +216,7 @@ mod tests {
         for (value_bytes, is_light) in [(LIGHT_BYTES_MAX / 2, true), (LIGHT_BYTES_MAX, false)] {
             let now = millrace_io::Now { mono: millrace_io::Mono(0), wall: millrace_io::WallMs(0) };
             let batch = transactions_topic::encode(now, b"key", Some(&vec![0; value_bytes]));
-            let request = OwnerRequest::Append { batch, acks: Acks::All };
+            let request = OwnerRequest::Append { batch, acks: Acks::All, client: None };
             let partition = PartitionId { topic: Uuid(1), index: 0 };
 
             let mut outbox = outbox_of(2);

@@ -79,6 +79,8 @@ pub(crate) enum OwnerRequest {
         batch: ValidatedBatch,
         /// When the append is acknowledged.
         acks: Acks,
+        /// The producer's connection, whose batches in merge windows precede this one.
+        client: Option<Key>,
     },
     /// Appends a small batch together with others.
     Merge(Box<MergeRequest>),
@@ -147,10 +149,10 @@ pub(crate) struct MergeRequest {
     pub client: Key,
     /// The longest time for which the batch may wait.
     pub window_ms: u64,
-    /// Whether the connection has sent it without waiting for a response.
+    /// Whether the connection is known to send without waiting for each response.
     pub is_pipelined: bool,
-    /// Whether a window has recently slowed the connection down.
-    pub is_backing_off: bool,
+    /// False if a window would slow the connection down.
+    pub may_wait: bool,
 }
 
 /// The transaction coordinator's confirmation that a partition is part of a transaction.

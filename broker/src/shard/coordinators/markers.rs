@@ -46,7 +46,8 @@ impl CoordinatorsMut<'_> {
             requester
         };
 
-        let request = OwnerRequest::Append { batch: marker(self.cx.now, end), acks: Acks::All };
+        let request =
+            OwnerRequest::Append { batch: marker(self.cx.now, end), acks: Acks::All, client: None };
         self.replicas.request_locally(self.cx, partition, ticket, request);
     }
 

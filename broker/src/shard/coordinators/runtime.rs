@@ -231,7 +231,7 @@ impl<M: StateMachine> Runtime<M> {
         batch: ValidatedBatch,
     ) {
         if let Some(ticket) = self.begin_append(cx, id, append) {
-            let request = OwnerRequest::Append { batch, acks: Acks::All };
+            let request = OwnerRequest::Append { batch, acks: Acks::All, client: None };
             replicas.request_locally(cx, id, ticket, request);
         }
     }

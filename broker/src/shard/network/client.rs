@@ -14,9 +14,11 @@ use millrace_io::{Mono, Op, SocketId};
 use millrace_net::{ApiKey, Connection};
 use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Channel;
+use millrace_wire::Uuid;
 
 use crate::shard::network::limiter::ConnectionId;
 use crate::shard::network::login::Login;
+use crate::shard::network::merge_pacing::MergePacing;
 use crate::shard::network::receiving::{RequestWindow, Sender};
 use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::socket_buffers::SocketBuffers;
@@ -104,13 +106,15 @@ pub(crate) struct Client {
     pub(crate) envelope: Option<Box<ReplyTo>>,
     /// The client software name and version from ApiVersions.
     pub software: Option<(String, String)>,
-    /// When the in-flight send started.
+    /// When the latest send started.
     pub send_began: Mono,
     /// The queued request frames, each with the time at which it was received.
     waiting: VecDeque<(Mono, Bytes)>,
     bytes_in_flight: usize,
-    /// Whether the connection has sent batches to merge, whose responses take too long to wait for.
-    pub(super) has_merged: bool,
+    /// Set once the connection has sent batches to merge, whose responses take too long to wait for.
+    pub(super) merge_pacing: Option<Box<MergePacing>>,
+    /// The latest topic without merging for which it has requested an acknowledgement.
+    pub unmerged_topic: Option<Uuid>,
     /// The end of the throttle time, if the client has exceeded a quota.
     pub throttled_until: Option<Mono>,
     /// The end of the last deliberate wait, such as a long poll or a throttle time.
@@ -163,7 +167,8 @@ impl Client {
             send_began: now,
             waiting: VecDeque::new(),
             bytes_in_flight: 0,
-            has_merged: false,
+            merge_pacing: None,
+            unmerged_topic: None,
             throttled_until: None,
             waited_until: now,
             latest_id: None,
@@ -325,7 +330,11 @@ impl Client {
     /// send keeps the client's next requests batched too. Later requests do not extend the hold.
     pub(crate) fn hold(&mut self) -> Held {
         let is_small = self.bytes_in_flight <= HELD_BYTES_MAX;
-        if !matches!(self.busy, Busy::Produce(_)) || !is_small || self.has_merged || self.closing {
+        if !matches!(self.busy, Busy::Produce(_))
+            || !is_small
+            || self.merge_pacing.is_some()
+            || self.closing
+        {
             self.held_until = None;
             return Held::No;
         }

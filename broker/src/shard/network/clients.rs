@@ -10,6 +10,7 @@ use millrace_io::spare::Spare as _;
 use millrace_io::{CloseReason, Op, PooledBuffer, SocketId};
 use millrace_net::{Connection, ErrorCode, FrameError, ReplySlot};
 use millrace_replication::BrokerId;
+use millrace_wire::Uuid;
 use tracing::{debug, warn};
 
 use crate::logging::target;
@@ -19,9 +20,10 @@ use crate::shard::network::audit::AuditKind;
 use crate::shard::network::client::{Busy, Client, Held};
 use crate::shard::network::limiter::Arrival;
 use crate::shard::network::login::Login;
+use crate::shard::network::merge_pacing::MergePacing;
 use crate::shard::network::socket_buffers::{SEND_BYTES_MIN, limit_unsent};
 use crate::shard::network::tls::new_tls_channel;
-use crate::shard::network::{Network, NetworkEvent, Timer};
+use crate::shard::network::{Network, NetworkEvent, ReplyTo, Timer};
 
 /// The number of scans for idle connections per idle timeout.
 const IDLE_SCANS: u64 = 10;
@@ -323,12 +325,37 @@ impl Network {
         }
     }
 
-    /// Records that a running request of `frame_bytes` has a batch to merge. Returns whether the
-    /// connection has other requests without a response.
-    pub(crate) fn record_merge(&mut self, key: Key, frame_bytes: usize) -> bool {
-        let Some(client) = self.clients.get_mut(key) else { return false };
-        client.has_merged = true;
-        client.bytes_in_flight() > frame_bytes
+    /// Records that a running request has a batch to merge. Returns its connection's pacing.
+    pub(crate) fn record_merge(
+        &mut self,
+        cx: &Context,
+        to: &ReplyTo,
+        records: u64,
+        window_ms: u64,
+    ) -> Option<&MergePacing> {
+        let client = self.clients.get_mut(to.client)?;
+        let has_other_requests = client.bytes_in_flight() > to.frame_bytes;
+
+        let pacing =
+            client.merge_pacing.get_or_insert_with(|| Box::new(MergePacing::new(cx.now.mono)));
+        pacing.is_pipelined |= has_other_requests;
+        pacing.on_batch(cx.now.mono, client.send_began, records, window_ms);
+        Some(pacing)
+    }
+
+    /// Records that a merge window has delayed a response.
+    pub(crate) fn record_held(&mut self, key: Key, held_ns: u64) {
+        if let Some(Client { merge_pacing: Some(pacing), .. }) = self.clients.get_mut(key) {
+            pacing.on_held(held_ns);
+        }
+    }
+
+    /// Records that a connection awaits a response from a topic without merging.
+    #[inline]
+    pub(crate) fn record_unmerged(&mut self, key: Key, topic: Uuid) {
+        if let Some(client) = self.clients.get_mut(key) {
+            client.unmerged_topic = Some(topic);
+        }
     }
 
     /// Sends the ready responses of every connection that has new ones.

@@ -1,17 +1,21 @@
 //! Collects a partition's small batches for `millrace.merge.ms`, and appends them as one.
 //!
 //! ```text
-//!  small batch ─▶ open window ─▶ queue: compressed in any order ─▶ appended in order ─▶ responses
-//!  other append ─ closes it ───▶
+//!  small batch ─▶ waiting window ─▶ queue: compressed in any order ─▶ appended in order ─▶ responses
+//!              └▶ passing window, which ends with the turn ─────────▶
+//!  other append ────────────────────────────────────────────────────▶
 //! ```
+//!
+//! Order holds only within a connection. A batch closes a window, or joins the queue, only if an
+//! earlier batch of its connection is there. `network/merge_pacing.rs` decides who may wait.
 //!
 //! A merged batch takes the path of any other append, under a ticket of its own. Its response is
 //! then copied to its *members*, the requests whose records it has.
 
 mod compressor;
-mod pacing;
+mod invariants;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use millrace_engine::merge::MergedBatch;
@@ -21,18 +25,22 @@ use millrace_io::{Completion, Computed, Mono, ShardId};
 use millrace_net::ErrorCode;
 
 use self::compressor::{Compressed, Compressor, Finished, compress_here};
-use self::pacing::{Arrivals, Backoffs};
 use crate::shard::context::{
     Acks, AppendFailure, Appended, Context, MergeRequest, MessageBatch, OwnerRequest,
     OwnerResponse, PartitionId, Recipient,
 };
-use crate::shard::network::TURN_NS;
+use crate::shard::network::{Network, TURN_NS};
 use crate::shard::replicas::{ReplicaMessage, Replicas, Timer};
 
 /// The shard compresses a batch itself if another thread has not done so within this time.
 const OFFLOAD_TIMEOUT_MS: u64 = 1_000;
 /// Uncompressed records may take one of this many parts of the memory for requests in flight.
 const MEMORY_PARTS: usize = 2;
+/// With at most this many partitions, debug builds check the invariants as each window expires.
+const CHECKED_MERGERS_MAX: usize = 16;
+
+/// A connection, with the shard that serves it.
+type SenderId = (ShardId, Key);
 
 #[derive(Debug)]
 pub(crate) enum MergeMessage {
@@ -42,8 +50,13 @@ pub(crate) enum MergeMessage {
         batch: Arc<MergedBatch>,
     },
     Compressed(ShardId, Finished),
-    /// This connection of the receiver opens no window until then.
-    BackOff(Key, Mono),
+    /// Ends a passing window. A shard sends this to itself, so it follows the runnable requests.
+    EndPassing(PartitionId),
+    /// A window has delayed a response to this connection of the receiver.
+    Held {
+        client: Key,
+        held_ns: u64,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,10 +72,22 @@ struct Member {
     acks: Acks,
     /// The position of the request's first record in the merged batch.
     offset_delta: i32,
+    arrived: Mono,
+    /// The time until the merged batch was appended.
+    held_ns: u64,
 }
 
 impl Member {
+    const fn sender(&self) -> SenderId {
+        (self.ticket.origin, self.client)
+    }
+
     fn respond(&self, cx: &mut Context, result: &Result<Appended, AppendFailure>) {
+        if self.held_ns > 0 {
+            let held = MergeMessage::Held { client: self.client, held_ns: self.held_ns };
+            cx.send(self.ticket.origin, ReplicaMessage::Merge(held));
+        }
+
         let result = result.clone().map(|merged| Appended {
             base_offset: merged.base_offset + i64::from(self.offset_delta),
             ..merged
@@ -71,14 +96,22 @@ impl Member {
     }
 }
 
+/// One of a partition's two windows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lane {
+    /// It lasts for `millrace.merge.ms`.
+    Waiting,
+    /// It collects only the batches of this turn.
+    Passing,
+}
+
 /// A merged batch that still accepts members.
 #[derive(Debug)]
 struct Window {
     batch: MergedBatch,
     members: Vec<Member>,
-    start: Mono,
-    /// The earliest time at which a member has waited long enough.
-    end: Mono,
+    senders: BTreeSet<SenderId>,
+    /// The earliest time at which a member has waited long enough. A passing window has none.
     timer: Option<Mono>,
 }
 
@@ -87,6 +120,7 @@ struct Window {
 struct Closed {
     partition: PartitionId,
     members: Vec<Member>,
+    senders: BTreeSet<SenderId>,
     stage: Stage,
 }
 
@@ -101,15 +135,55 @@ enum Stage {
 #[derive(Debug)]
 enum Queued {
     Merged(Key),
-    Other(Ticket, OwnerRequest),
+    Other(SenderId, Ticket, OwnerRequest),
 }
 
 #[derive(Debug, Default)]
 struct Merger {
-    window: Option<Window>,
+    waiting: Option<Window>,
+    passing: Option<Window>,
     /// The limit on requests in flight bounds this queue.
     queue: VecDeque<Queued>,
-    arrivals: Arrivals,
+    /// The latest batch that was allowed to wait.
+    last_arrival: Option<(Mono, SenderId)>,
+}
+
+impl Merger {
+    const fn window(&mut self, lane: Lane) -> &mut Option<Window> {
+        match lane {
+            Lane::Waiting => &mut self.waiting,
+            Lane::Passing => &mut self.passing,
+        }
+    }
+
+    /// Records a batch. It waits if it may, and if there is another to share a window with.
+    fn choose_lane(&mut self, now: Mono, sender: SenderId, request: &MergeRequest) -> Lane {
+        if !request.may_wait {
+            return Lane::Passing;
+        }
+
+        let expects_more = self.last_arrival.replace((now, sender)).is_some_and(|(at, last)| {
+            now <= at.plus_ms(request.window_ms) && (request.is_pipelined || sender != last)
+        });
+        if expects_more || self.waiting.is_some() { Lane::Waiting } else { Lane::Passing }
+    }
+
+    /// Returns the window that has batches of a connection.
+    fn lane_of(&self, sender: SenderId) -> Option<Lane> {
+        [(Lane::Waiting, &self.waiting), (Lane::Passing, &self.passing)]
+            .into_iter()
+            .find_map(|(lane, window)| window.as_ref()?.senders.contains(&sender).then_some(lane))
+    }
+
+    /// Returns whether the queue has batches of a connection.
+    fn has_queued(&self, closed: &Slab<Closed>, sender: SenderId) -> bool {
+        self.queue.iter().any(|queued| match queued {
+            Queued::Merged(key) => {
+                closed.get(*key).is_some_and(|closed| closed.senders.contains(&sender))
+            }
+            Queued::Other(other, ..) => *other == sender,
+        })
+    }
 }
 
 #[derive(Debug)]
@@ -120,7 +194,6 @@ pub(super) struct Merges {
     /// The size of the records in open windows and in compressions.
     uncompressed_bytes: usize,
     compressor: Compressor,
-    backoffs: Backoffs,
 }
 
 impl Merges {
@@ -130,7 +203,6 @@ impl Merges {
             closed: Slab::new(REQUESTS_MAX),
             uncompressed_bytes: 0,
             compressor: Compressor::new(cx),
-            backoffs: Backoffs::default(),
         }
     }
 
@@ -156,12 +228,7 @@ impl Merges {
 }
 
 impl Replicas {
-    /// Returns whether a connection of this shard has recently been slowed down by merging.
-    pub(crate) fn is_backing_off(&self, cx: &Context, client: Key) -> bool {
-        self.merges.backoffs.contains(client, cx.now.mono)
-    }
-
-    /// Adds an admitted batch to its partition's window.
+    /// Adds an admitted batch to one of its partition's windows.
     #[inline(never)]
     pub(super) fn merge(
         &mut self,
@@ -170,49 +237,63 @@ impl Replicas {
         ticket: Ticket,
         request: &MergeRequest,
     ) {
-        let &MergeRequest { ref batch, acks, client, window_ms, is_pipelined, is_backing_off } =
-            request;
+        let &MergeRequest { ref batch, acks, client, window_ms, .. } = request;
+        let sender = (ticket.origin, client);
         let now = cx.now.mono;
         let must_flush = self.merges.must_flush(cx);
 
         let mut merger = self.merges.mergers.entry(id).or_default();
-        let expects_more =
-            merger.arrivals.record(now, (ticket.origin, client), window_ms, is_pipelined);
-        if merger.window.as_ref().is_some_and(|window| !window.batch.accepts(batch)) {
-            self.close_window(cx, id);
+        let lane = merger.choose_lane(now, sender, request);
+        if lane == Lane::Passing
+            && let Some(batch) = batch.unchanged()
+        {
+            let request = OwnerRequest::Append { batch, acks, client: Some(client) };
+            return self.serve_after_merges(cx, id, ticket, request);
+        }
+
+        let earlier = merger.lane_of(sender).filter(|earlier| *earlier != lane);
+        let is_full = merger.window(lane).as_ref().is_some_and(|open| !open.batch.accepts(batch));
+        for ending in earlier.into_iter().chain(is_full.then_some(lane)) {
+            self.close_window(cx, id, ending);
             merger = self.merges.mergers.entry(id).or_default();
         }
 
-        let is_alone = merger.window.is_none() && !expects_more;
-        if is_alone && let Some(batch) = batch.unchanged() {
-            return self.serve_after_merges(cx, id, ticket, OwnerRequest::Append { batch, acks });
-        }
-
-        let window = merger.window.get_or_insert_with(|| Window {
+        let window = merger.window(lane).get_or_insert_with(|| Window {
             batch: MergedBatch::for_batch(batch),
             members: Vec::new(),
-            start: now,
-            // A window without a length still collects the batches of this turn.
-            end: if is_backing_off { now } else { merger.arrivals.window_end(now, window_ms) },
+            senders: BTreeSet::new(),
             timer: None,
         });
         let bytes_before = window.batch.body_bytes();
         let offset_delta = window.batch.push(batch);
-        window.members.push(Member { ticket, client, acks, offset_delta });
+        window.members.push(Member {
+            ticket,
+            client,
+            acks,
+            offset_delta,
+            arrived: now,
+            held_ns: 0,
+        });
+        window.senders.insert(sender);
         self.merges.uncompressed_bytes += window.batch.body_bytes() - bytes_before;
 
-        if is_alone || must_flush {
-            return self.close_window(cx, id);
+        if must_flush {
+            self.close_window(cx, id, lane);
+        } else if lane == Lane::Waiting {
+            let own_end = now.plus_ms(window_ms);
+            let end = window.timer.map_or(own_end, |end| end.min(own_end));
+            self.deadlines.reset(
+                &mut window.timer,
+                Some(end),
+                Timer::Merge(MergeTimer::Window(id)),
+            );
+        } else if window.members.len() == 1 {
+            cx.send(cx.id, ReplicaMessage::Merge(MergeMessage::EndPassing(id)));
         }
-        window.end = window.end.min(now.plus_ms(window_ms));
-        self.deadlines.reset(
-            &mut window.timer,
-            Some(window.end),
-            Timer::Merge(MergeTimer::Window(id)),
-        );
     }
 
-    /// Serves a request. An append first waits for the small batches that arrived before it.
+    /// Serves a request. An append first waits for the earlier batches of its connection. A
+    /// transactional request has none, because it runs alone.
     #[inline(never)]
     pub(super) fn serve_after_merges(
         &mut self,
@@ -221,22 +302,29 @@ impl Replicas {
         ticket: Ticket,
         request: OwnerRequest,
     ) {
-        if matches!(request, OwnerRequest::Append { .. } | OwnerRequest::AppendInTransaction { .. })
+        if let OwnerRequest::Append { client: Some(client), .. } = request
+            && let Some(merger) = self.merges.mergers.get(&id)
         {
-            self.close_window(cx, id);
+            let sender = (ticket.origin, client);
+            if let Some(lane) = merger.lane_of(sender) {
+                self.close_window(cx, id, lane);
+            }
+
             if let Some(merger) = self.merges.mergers.get_mut(&id)
-                && !merger.queue.is_empty()
+                && merger.has_queued(&self.merges.closed, sender)
             {
-                return merger.queue.push_back(Queued::Other(ticket, request));
+                return merger.queue.push_back(Queued::Other(sender, ticket, request));
             }
         }
         self.serve(cx, id, ticket, request);
     }
 
     /// Starts the compression of a partition's window, if it has one.
-    fn close_window(&mut self, cx: &mut Context, id: PartitionId) {
+    fn close_window(&mut self, cx: &mut Context, id: PartitionId, lane: Lane) {
         let Some(merger) = self.merges.mergers.get_mut(&id) else { return };
-        let Some(Window { batch, members, mut timer, .. }) = merger.window.take() else { return };
+        let Some(Window { batch, members, senders, mut timer }) = merger.window(lane).take() else {
+            return;
+        };
         self.deadlines.reset(&mut timer, None, Timer::Merge(MergeTimer::Window(id)));
 
         if self.merges.closed.is_full() {
@@ -247,13 +335,22 @@ impl Replicas {
             return;
         }
 
+        let overtakes = lane == Lane::Passing
+            && !senders.iter().any(|sender| merger.has_queued(&self.merges.closed, *sender));
         let batch = Arc::new(batch);
         let deadline = cx.now.mono.plus_ms(OFFLOAD_TIMEOUT_MS);
         let stage = Stage::Compressing { batch: Arc::clone(&batch), deadline };
-        let key = self.merges.closed.insert(Closed { partition: id, members, stage });
-        merger.queue.push_back(Queued::Merged(key));
+        let key = self.merges.closed.insert(Closed { partition: id, members, senders, stage });
+        if overtakes {
+            merger.queue.push_front(Queued::Merged(key));
+            return self.compress_now(cx, key);
+        }
 
-        if !self.merges.must_flush(cx) && self.merges.compressor.try_offload(cx, key, &batch) {
+        merger.queue.push_back(Queued::Merged(key));
+        if lane == Lane::Waiting
+            && !self.merges.must_flush(cx)
+            && self.merges.compressor.try_offload(cx, key, &batch)
+        {
             self.deadlines.add(deadline, Timer::Merge(MergeTimer::Offload(key)));
         } else {
             self.compress_now(cx, key);
@@ -294,7 +391,7 @@ impl Replicas {
         {
             let key = match queued {
                 Queued::Merged(key) => key,
-                Queued::Other(ticket, request) => {
+                Queued::Other(_, ticket, request) => {
                     self.serve(cx, id, ticket, request);
                     continue;
                 }
@@ -304,9 +401,13 @@ impl Replicas {
             let ticket = cx.ticket(key, Recipient::Merges.item());
             match std::mem::replace(&mut closed.stage, Stage::Appending) {
                 Stage::Compressed(Ok(batch)) => {
+                    for member in &mut closed.members {
+                        member.held_ns = cx.now.mono.since(member.arrived);
+                    }
+
                     let needs_isr = closed.members.iter().any(|member| member.acks == Acks::All);
                     let acks = if needs_isr { Acks::AllAdmitted } else { Acks::Leader };
-                    self.serve(cx, id, ticket, OwnerRequest::Append { batch, acks });
+                    self.serve(cx, id, ticket, OwnerRequest::Append { batch, acks, client: None });
                 }
                 Stage::Compressed(Err(error)) => {
                     let message = Some(error.to_string());
@@ -341,8 +442,7 @@ impl Replicas {
             MergeTimer::Offload(key) => return self.compress_now(cx, key),
             MergeTimer::Window(id) => id,
         };
-        let Some(Merger { window: Some(window), arrivals, .. }) = self.merges.mergers.get_mut(&id)
-        else {
+        let Some(Merger { waiting: Some(window), .. }) = self.merges.mergers.get_mut(&id) else {
             unreachable!("closing a window cancels its timer")
         };
 
@@ -352,18 +452,18 @@ impl Replicas {
             return self.deadlines.reset(&mut window.timer, Some(next_turn), Timer::Merge(timer));
         }
 
-        let senders = window.members.iter().map(|member| (member.ticket.origin, member.client));
-        if window.end > window.start
-            && let Some((slowed, until)) = arrivals.end_window(window.start, window.end, senders)
-        {
-            for (shard, client) in slowed {
-                cx.send(shard, ReplicaMessage::Merge(MergeMessage::BackOff(client, until)));
-            }
+        if cfg!(debug_assertions) && self.merges.mergers.len() <= CHECKED_MERGERS_MAX {
+            self.merges.check_invariants();
         }
-        self.close_window(cx, id);
+        self.close_window(cx, id, Lane::Waiting);
     }
 
-    pub(super) fn on_merge_message(&mut self, cx: &mut Context, message: MergeMessage) {
+    pub(super) fn on_merge_message(
+        &mut self,
+        cx: &mut Context,
+        network: &mut Network,
+        message: MergeMessage,
+    ) {
         match message {
             MergeMessage::Compress { origin, key, batch } => {
                 let result = compress_here(cx, &batch);
@@ -374,7 +474,8 @@ impl Replicas {
                 self.merges.compressor.on_shard_returned(shard, &finished.batch);
                 self.on_compressed(cx, finished);
             }
-            MergeMessage::BackOff(client, until) => self.merges.backoffs.insert(client, until),
+            MergeMessage::EndPassing(id) => self.close_window(cx, id, Lane::Passing),
+            MergeMessage::Held { client, held_ns } => network.record_held(client, held_ns),
         }
     }
 
@@ -395,7 +496,8 @@ impl Replicas {
 
     /// Passes all that waits for a partition to its log, and forgets the partition.
     pub(super) fn flush_merger(&mut self, cx: &mut Context, id: PartitionId) {
-        self.close_window(cx, id);
+        self.close_window(cx, id, Lane::Waiting);
+        self.close_window(cx, id, Lane::Passing);
         while let Some(&Queued::Merged(key)) =
             self.merges.mergers.get(&id).and_then(|merger| merger.queue.front())
         {

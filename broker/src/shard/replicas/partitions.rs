@@ -712,7 +712,7 @@ impl Replicas {
         let rejections = &mut self.partitions.rejections;
         // `None` means that the response follows later.
         let response = match request {
-            OwnerRequest::Append { batch, acks } => {
+            OwnerRequest::Append { batch, acks, .. } => {
                 partition.append(cx.now, &batch, acks, ticket, rejections)
             }
             OwnerRequest::Merge(request) => return self.merge(cx, id, ticket, &request),

@@ -215,6 +215,10 @@ impl Client {
 
     /// Gives up the requests in flight to a node.
     pub(super) fn on_lost(&mut self, now: u64, node: usize) {
+        for stream in &mut self.streams {
+            stream.shipper.on_disconnected(node);
+        }
+
         for (request, _) in std::mem::take(&mut self.in_flight[node]) {
             match request {
                 Outstanding::Write(index) => {
@@ -275,7 +279,7 @@ impl Client {
                     return Err(format!("line {number} needed replicas despite acks=1"));
                 }
                 if acks == -1 && data.error_code == 0 {
-                    self.streams[index].shipper.observe(data.base_offset, Some(number))?;
+                    self.streams[index].shipper.acknowledge(node, data.base_offset, number)?;
                 }
                 Ok(())
             }

@@ -12,6 +12,8 @@ pub(super) struct Shipper {
     /// What each offset has according to consumers and to responses with `acks=all`. `None` is a
     /// record of the idempotent producer.
     by_offset: BTreeMap<i64, Option<u64>>,
+    /// The latest offset that was acknowledged with `acks=all` on the connection to each node.
+    latest_by_node: BTreeMap<usize, i64>,
 }
 
 impl Shipper {
@@ -21,6 +23,26 @@ impl Shipper {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(timestamp, Some(&self.sent.to_be_bytes()), Some(b"line"), &[]);
         (self.sent, builder.build().expect("it has no codec"))
+    }
+
+    /// Checks that a line has not overtaken an earlier one of its connection.
+    pub(super) fn acknowledge(
+        &mut self,
+        node: usize,
+        offset: i64,
+        line: u64,
+    ) -> Result<(), String> {
+        self.observe(offset, Some(line))?;
+        match self.latest_by_node.insert(node, offset) {
+            Some(earlier) if earlier > offset => {
+                Err(format!("line {line} at offset {offset} overtook the line at {earlier}"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    pub(super) fn on_disconnected(&mut self, node: usize) {
+        self.latest_by_node.remove(&node);
     }
 
     /// Checks that an offset has what it had when it was acknowledged or read before.

@@ -5,6 +5,9 @@ use millrace_engine::{
     BatchBuilder, BatchIter, BatchSpec, Codec, OpenBatch, ProducerId, ProducerStamp,
 };
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
@@ -14,6 +17,10 @@ use millrace_world::Faults;
 use crate::single_broker::{call, create_topic_with, fetch, produce_request, run_for};
 
 const TOPIC: &str = "logs";
+/// The first senders are hosts, which do not wait for responses.
+const HOSTS: usize = 200;
+/// The number in all their lines.
+const HOST_LINE: usize = usize::MAX;
 
 struct Fleet {
     machine: Machine,
@@ -50,9 +57,26 @@ impl Fleet {
         Some(if result.error_code == 0 { Ok(result.base_offset) } else { Err(result.error_code) })
     }
 
+    /// Lets the next host send a line to each of two partitions, and runs for 4 ms.
+    fn tick(&mut self, tick: usize) {
+        let host = tick % HOSTS;
+        while self.poll(host).is_some() {}
+        self.send(host, 0, line(HOST_LINE));
+        // The partitions' windows end at different times.
+        if tick >= 10 {
+            self.send(host, 1, line(HOST_LINE));
+        }
+        run_for(&mut self.machine, 4);
+    }
+
+    /// Returns the number of batches in partition 0 that have lines of the hosts.
+    fn host_batches(&mut self) -> usize {
+        self.stored().iter().filter(|batch| batch.contains(&HOST_LINE)).count()
+    }
+
     /// Returns the numbers of the lines in each batch of partition 0.
     fn stored(&mut self) -> Vec<Vec<usize>> {
-        let records = fetch(&mut self.machine, TOPIC, 0, 1 << 20).records.expect("it has records");
+        let records = fetch(&mut self.machine, TOPIC, 0, 16 << 20).records.expect("it has records");
         let numbers = BatchIter::new(&records).map(|view| {
             assert_eq!(view.header.codec(), Ok(Codec::Zstd));
             let batch = OpenBatch::open(&view, 1 << 20).expect("it is valid");
@@ -122,9 +146,123 @@ fn senders_that_wait_for_their_responses_keep_most_of_their_rate() {
             sent
         });
 
-        // Many senders still wait for each other's burst.
-        let tenths = if senders < 16 { 9 } else { 7 };
-        assert!(merged * 10 >= plain * tenths, "{senders} x {in_flight}: {merged} of {plain}");
+        assert!(merged * 10 >= plain * 9, "{senders} x {in_flight}: {merged} of {plain}");
+    }
+}
+
+/// Returns a batch that is too large to merge.
+fn large_line(number: usize) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    builder.append(0, None, Some(&number.to_be_bytes().repeat(2_000)), &[]);
+    builder.build().expect("it has no codec")
+}
+
+#[test]
+fn waiting_senders_keep_their_rate_beside_a_fleet_that_keeps_its_batches() {
+    // These ticks last for 20 windows.
+    const TICKS: usize = 500;
+
+    for (senders, in_flight) in [(1, 1), (1, 5), (48, 1), (48, 5)] {
+        let mut fleet = Fleet::start(HOSTS + senders, "100", &[]);
+        let mut sent = vec![0; senders];
+        for tick in 0..TICKS {
+            for (sender, count) in (HOSTS..).zip(&mut sent) {
+                while let Some(result) = fleet.poll(sender) {
+                    assert!(result.is_ok(), "{result:?}");
+                }
+                while fleet.links[sender].waiting() < in_flight {
+                    fleet.send(sender, i32::from(*count % 2 == 1), line(sender));
+                    *count += 1;
+                }
+            }
+            fleet.tick(tick);
+        }
+
+        // Without merging, at best every request is acknowledged within its tick.
+        let unmerged = TICKS * in_flight;
+        assert!(sent.iter().all(|count| count * 10 >= unmerged * 8), "{sent:?} of {unmerged}");
+        let batches = fleet.host_batches();
+        assert!(batches <= 25, "{senders} x {in_flight}: {batches} batches");
+    }
+}
+
+#[test]
+fn idempotent_and_large_batches_pass_the_window_of_other_connections() {
+    let mut fleet = Fleet::start(HOSTS + 2, "100", &[]);
+    for (tick, base_sequence) in (0..100).zip(0..) {
+        let producer = ProducerStamp { id: ProducerId(7), epoch: 0, base_sequence };
+        fleet.send(HOSTS, 0, line_of(producer, tick));
+        fleet.send(HOSTS + 1, 0, large_line(tick));
+        fleet.tick(tick);
+
+        for sender in [HOSTS, HOSTS + 1] {
+            assert!(matches!(fleet.poll(sender), Some(Ok(_))), "tick {tick}");
+        }
+    }
+    assert!((4..=5).contains(&fleet.host_batches()));
+}
+
+#[test]
+fn connection_passes_while_its_other_topic_has_no_merging() {
+    let mut fleet = Fleet::start(HOSTS + 1, "100", &[]);
+    create_topic_with(&mut fleet.machine, "orders", 1, &[]);
+    run_for(&mut fleet.machine, 500);
+
+    let order = produce_request("orders", 0, line(0));
+    for tick in 0..100 {
+        if tick % 10 == 0 {
+            fleet.links[HOSTS].send(&mut fleet.machine.world, &order, 9);
+        }
+        fleet.send(HOSTS, 0, line(0));
+        fleet.tick(tick);
+
+        while fleet.poll(HOSTS).is_some() {}
+        assert_eq!(fleet.links[HOSTS].waiting(), 0, "tick {tick}");
+    }
+    assert!((4..=5).contains(&fleet.host_batches()));
+
+    let config = AlterableConfig {
+        name: "millrace.merge.ms".to_owned(),
+        config_operation: 0,
+        value: Some("100".to_owned()),
+    };
+    let resource = AlterConfigsResource {
+        resource_type: 2,
+        resource_name: "orders".to_owned(),
+        configs: vec![config],
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+    assert_eq!(call(&mut fleet.machine, &request, 1).responses[0].error_code, 0);
+    run_for(&mut fleet.machine, 500);
+
+    for tick in 0..100 {
+        fleet.send(HOSTS, 0, line(1));
+        fleet.tick(tick);
+    }
+    let batches = fleet.stored().iter().filter(|batch| batch.contains(&1)).count();
+    assert!((3..=5).contains(&batches), "{batches} batches");
+}
+
+#[test]
+fn connection_keeps_its_order_as_it_starts_to_pass() {
+    // The worker thread compresses at level 19, so the closed window stays in the queue.
+    for (level, later) in [("3", line(1)), ("19", line(1)), ("19", large_line(1))] {
+        let mut fleet = Fleet::start(HOSTS + 1, "1000", &[("compression.zstd.level", level)]);
+        create_topic_with(&mut fleet.machine, "orders", 1, &[]);
+        for tick in 0..100 {
+            fleet.tick(tick);
+        }
+
+        fleet.send(HOSTS, 0, line(0));
+        let order = produce_request("orders", 0, line(0));
+        fleet.links[HOSTS].send(&mut fleet.machine.world, &order, 9);
+        fleet.send(HOSTS, 0, later);
+        fleet.send(HOSTS, 0, line(2));
+        fleet.send(HOSTS, 0, large_line(3));
+        run_for(&mut fleet.machine, 2_000);
+
+        assert_eq!(fleet.stored().concat()[100..], [0, 1, 2, 3], "level {level}");
     }
 }
 

@@ -179,6 +179,13 @@ impl Handler<'_> {
             } else {
                 Err(ErrorCode::TransactionalIdAuthorizationFailed)
             };
+            if let Ok(info) = &info
+                && info.merge_ms == 0
+                && view.acks != 0
+            {
+                self.network.record_unmerged(to.client, info.topic.id);
+            }
+
             waiting.has_empty_topic |= topic.partition_count == 0;
             waiting.response.begin_topic(&topic);
             for partition in topic.partitions() {
@@ -347,7 +354,8 @@ impl Handler<'_> {
             self.request(id, ticket, OwnerRequest::AppendInTransaction { batch, verified: None });
         } else {
             let acks = waiting.required_acks();
-            self.request(id, ticket, OwnerRequest::Append { batch, acks });
+            let client = Some(waiting.to.client);
+            self.request(id, ticket, OwnerRequest::Append { batch, acks, client });
         }
         Ok(())
     }

@@ -162,7 +162,7 @@ impl CoordinatorsMut<'_> {
                 let request = match payload {
                     Payload::State(request) => OwnerRequest::ShareState(Box::new(request.clone())),
                     Payload::DeadLetters { batch, .. } => {
-                        OwnerRequest::Append { batch: batch.clone(), acks: Acks::All }
+                        OwnerRequest::Append { batch: batch.clone(), acks: Acks::All, client: None }
                     }
                 };
                 return self.request(id, ticket, request);

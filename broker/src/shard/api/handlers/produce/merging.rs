@@ -4,6 +4,7 @@ use bytes::Bytes;
 use millrace_engine::ValidationRules;
 use millrace_engine::merge::SmallBatch;
 use millrace_engine::validate::Effort;
+use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 
 use super::Waiting;
@@ -42,7 +43,16 @@ impl Handler<'_> {
             Ok(timeout_ms @ 1..) => info.merge_ms.min(timeout_ms / 2),
             Ok(0) | Err(_) => info.merge_ms,
         };
-        let has_other_requests = self.network.record_merge(to.client, to.frame_bytes);
+
+        // Nothing waits for a request without a response, or for one of a closed connection.
+        let record_count = batch.header.record_count.unsigned_abs().into();
+        let pacing = self.network.record_merge(self.cx, to, record_count, window_ms);
+        let (is_pipelined, may_wait) = match pacing {
+            Some(pacing) if waiting.acks != 0 => {
+                (pacing.is_pipelined, !pacing.is_passing() && !self.writes_unmerged(to.client))
+            }
+            Some(_) | None => (true, true),
+        };
 
         self.count_accepted(info, &batch.header, records.len(), to);
         let request = MergeRequest {
@@ -50,13 +60,23 @@ impl Handler<'_> {
             acks: waiting.required_acks(),
             client: to.client,
             window_ms,
-            is_pipelined: has_other_requests || waiting.acks == 0,
-            is_backing_off: self.replicas.is_backing_off(self.cx, to.client),
+            is_pipelined,
+            may_wait,
         };
 
         waiting.outstanding += 1;
         let id = PartitionId { topic: info.topic.id, index };
         self.request(id, ticket, OwnerRequest::Merge(Box::new(request)));
         true
+    }
+
+    /// Returns whether a connection also writes to a topic that still has no merging. Responses are
+    /// sent in order, so a window would delay that topic too.
+    fn writes_unmerged(&mut self, client: Key) -> bool {
+        self.network
+            .client(client)
+            .and_then(|client| client.unmerged_topic)
+            .and_then(|topic| self.cx.topics.by_id(&self.cx.setup, &self.cx.image, topic))
+            .is_some_and(|info| info.merge_ms == 0)
     }
 }

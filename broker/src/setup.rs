@@ -303,7 +303,10 @@ impl Setup {
     /// has an object store.
     pub(crate) fn own_features(&self) -> impl Iterator<Item = FeatureRange> + use<> {
         use millrace_replication::controller::{mirror, tier};
-        let of_store = self.tier.as_ref().map(|_| [tier::feature(), tier::provisional_feature()]);
+        let of_store = self
+            .tier
+            .as_ref()
+            .map(|_| [tier::feature(), tier::provisional_feature(), tier::compression_feature()]);
         [mirror::feature()].into_iter().chain(of_store.into_iter().flatten())
     }
 

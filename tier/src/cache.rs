@@ -14,7 +14,7 @@ use millrace_engine::{BatchIter, DiskUsage, Offset, ReadPlan, ReadRequest};
 use millrace_io::{FileRef, Mono};
 use millrace_wire::PartitionId;
 
-use crate::format::{Chunk, Entry, Index, Manifest, ObjectId, Prefix};
+use crate::format::{Chunk, Entry, Index, Manifest, ObjectId, Prefix, SizedChunk, SizedIndex};
 use crate::service::{Env, Output};
 use crate::settings::reserve;
 use crate::task::{Io, Request, Value};
@@ -58,7 +58,7 @@ impl Key {
 pub(crate) enum Content {
     Loading,
     Failed,
-    Index(Arc<Index>),
+    Index(Arc<SizedIndex>),
     Chunk(FileRef, Vec<Batch>),
 }
 
@@ -171,17 +171,15 @@ impl Cache {
 
             let index = self.index(env, origin, *entry)?;
             // Compaction may have removed the entry's last offsets.
-            let Some(chunk) = index.chunks.iter().find(|chunk| chunk.end > request.offset) else {
-                continue;
-            };
+            let Some(sized) = index.chunks_after(request.offset).next() else { continue };
 
-            let item = self.item(env, origin, *entry, Some(*chunk))?;
+            let item = self.item(env, origin, *entry, Some(sized))?;
             // A reader that has reached a chunk that was read ahead counts as sequential.
             let depth = if item.is_ahead { READ_AHEAD } else { 1 };
-            let plan = item.plan(env, entry.id, *chunk, &index, request);
+            let plan = item.plan(env, entry.id, sized.chunk, &index.index, request);
 
             let ahead = Origin { is_ahead: true, ..origin };
-            self.read_ahead(env, ahead, manifest, chunk.end..request.limit, depth);
+            self.read_ahead(env, ahead, manifest, sized.chunk.end..request.limit, depth);
             return plan;
         }
         Err(Miss::NoBatch)
@@ -205,8 +203,8 @@ impl Cache {
                 depth -= 1;
                 continue;
             };
-            for chunk in index.chunks.iter().filter(|chunk| chunk.end > offsets.start).take(depth) {
-                if self.item(env, origin, *entry, Some(*chunk)).is_err() {
+            for sized in index.chunks_after(offsets.start).take(depth) {
+                if self.item(env, origin, *entry, Some(sized)).is_err() {
                     return;
                 }
                 depth -= 1;
@@ -220,7 +218,7 @@ impl Cache {
         env: &mut Env,
         origin: Origin<'_>,
         entry: Entry,
-    ) -> std::result::Result<Arc<Index>, Miss> {
+    ) -> std::result::Result<Arc<SizedIndex>, Miss> {
         let item = self.item(env, origin, entry, None)?;
         let Content::Index(index) = &item.content else { return Err(Miss::Waiting) };
         // An index is cheap to read again, so it never keeps a chunk out.
@@ -234,11 +232,11 @@ impl Cache {
         env: &mut Env,
         origin: Origin<'_>,
         entry: Entry,
-        chunk: Option<Chunk>,
+        sized: Option<SizedChunk>,
     ) -> std::result::Result<&mut Item, Miss> {
-        let key = Key::new(entry.id, chunk);
+        let key = Key::new(entry.id, sized.map(|sized| sized.chunk));
         if !self.items.contains_key(&key) {
-            self.start_download(env, origin, entry, chunk)?;
+            self.start_download(env, origin, entry, sized)?;
         }
 
         match self.items.get_mut(&key) {
@@ -256,10 +254,11 @@ impl Cache {
         env: &mut Env,
         origin: Origin<'_>,
         entry: Entry,
-        chunk: Option<Chunk>,
+        sized: Option<SizedChunk>,
     ) -> std::result::Result<(), Miss> {
         let Origin { prefix, directory, is_in_memory, is_ahead } = origin;
-        let bytes = chunk.map_or(0, |chunk| chunk.length.into());
+        let chunk = sized.map(|sized| sized.chunk);
+        let bytes = sized.map_or(0, |sized| sized.original_bytes.into());
 
         // Reading ahead leaves some slots to the readers that are waiting.
         let slots = if is_ahead { DOWNLOADS_MAX * 3 / 4 } else { DOWNLOADS_MAX };
@@ -292,14 +291,15 @@ impl Cache {
         let quota = env.settings.fetch_quota.clone();
         let memory = env.settings.download_memory.clone();
         let task = |io: Io| async move {
-            let Some(chunk) = chunk else {
+            let Some(sized @ SizedChunk { chunk, .. }) = sized else {
                 // Reads do not need the producer snapshot.
-                let index = read::index(&io, prefix, entry).await?;
-                return Ok(Content::Index(Arc::new(Index { producers: Bytes::new(), ..index })));
+                let mut sized = read::sized_index(&io, prefix, entry).await?;
+                sized.index.producers = Bytes::new();
+                return Ok(Content::Index(Arc::new(sized)));
             };
 
             quota.take(&io, chunk.length).await;
-            let _memory = reserve(&io, &memory, chunk.length as usize).await;
+            let _memory = reserve(&io, &memory, read::memory_bytes(entry, sized)).await;
             let batches = read::chunk(&io, prefix, entry, chunk).await?;
             store(&io, path, is_in_memory, chunk, batches).await
         };
@@ -361,7 +361,7 @@ impl Cache {
 
         item.bytes = match &item.content {
             Content::Loading | Content::Failed => 0,
-            Content::Index(index) => size_of_val(&*index.chunks) + size_of_val(&*index.aborted),
+            Content::Index(index) => index.memory_bytes(),
             Content::Chunk(_, batches) => {
                 batches.last().map_or(0, |last| last.end_position as usize)
             }
@@ -420,7 +420,7 @@ impl Item {
         // `sendfile` would block the shard on pages that were evicted.
         if self.loaded_at.plus_ms(RESIDENT_MS) <= env.now.mono {
             let content = std::mem::replace(&mut self.content, Content::Loading);
-            let prefetch = Request::Prefetch(file, chunk.length.into());
+            let prefetch = Request::Prefetch(file, self.bytes);
             let task = |io: Io| async move {
                 io.file(Path::new("the cache"), prefetch).await.map(|_| content)
             };

@@ -1,9 +1,11 @@
 //! The keys and the encodings of the objects in the store, as `docs/FORMAT.md` specifies them.
 
+pub(crate) mod frames;
 mod index;
 mod manifest;
 
 pub use index::{Chunk, Index};
+pub(crate) use index::{SizedChunk, SizedIndex};
 pub use manifest::{Entry, Gap, Manifest, Page};
 
 use std::fmt;
@@ -19,6 +21,15 @@ use crate::{Error, Result};
 const MAGIC: &[u8] = b"MILLRTIR";
 /// The version of the layout and of every encoding.
 const VERSION: u32 = 1;
+/// The version of a compressed entry's index, and of a manifest that names such an entry. Earlier
+/// releases refuse both, and take neither for damage.
+const COMPRESSED_VERSION: u32 = 2;
+/// The nonce of a compressed entry begins with these 40 bits, which spell `zstd1`. The format is
+/// thus in the manifest, and also in the keys from which a lost manifest is rebuilt.
+const COMPRESSED_TAG: u64 = 0x7a73_7464_3100_0000;
+const TAG_MASK: u64 = !0 << 24;
+/// The suffix of an object with [`frames`]. Earlier releases never take it for garbage.
+const COMPRESSED: &str = "zstd";
 /// The suffix of an object with record batches.
 pub const LOG: &str = "log";
 /// The suffix of an [`Index`].
@@ -99,7 +110,24 @@ impl ObjectId {
         let base = Offset(parts.next()?.parse().ok()?);
         let sequence = parts.next()?.parse().ok()?;
         let nonce = u64::from_str_radix(parts.next()?, 16).ok()?;
-        [LOG, INDEX, PROVISIONAL, PAGE].contains(&suffix).then_some(Self { base, sequence, nonce })
+
+        let id = Self { base, sequence, nonce };
+        [id.batches_suffix(), INDEX, PROVISIONAL, PAGE].contains(&suffix).then_some(id)
+    }
+
+    /// Makes this the id of a compressed entry. Few random bits remain, so only a leader's uploads
+    /// use it: each follows a commit of that leader, and shares its sequence with no other.
+    pub(crate) const fn compressed(self) -> Self {
+        Self { nonce: COMPRESSED_TAG | (self.nonce & !TAG_MASK), ..self }
+    }
+
+    pub(crate) const fn is_compressed(self) -> bool {
+        self.nonce & TAG_MASK == COMPRESSED_TAG
+    }
+
+    /// Returns the suffix of the object with the batches of an ordinary entry.
+    pub(crate) const fn batches_suffix(self) -> &'static str {
+        if self.is_compressed() { COMPRESSED } else { LOG }
     }
 
     fn write(self, writer: &mut Writer) {
@@ -119,9 +147,13 @@ impl ObjectId {
 
 /// Encodes an object. It contains its own key, so that it cannot be taken for another one.
 pub(crate) fn encode(key: &str, body: impl FnOnce(&mut Writer)) -> Bytes {
+    encode_as(VERSION, key, body)
+}
+
+fn encode_as(version: u32, key: &str, body: impl FnOnce(&mut Writer)) -> Bytes {
     let mut writer = Writer::new();
     writer.raw(MAGIC);
-    writer.u32(VERSION);
+    writer.u32(version);
     writer.nullable_string(Some(key));
     body(&mut writer);
     writer.u32(crc32c(writer.as_slice()));
@@ -134,6 +166,16 @@ pub(crate) fn decode<T>(
     bytes: &[u8],
     body: impl FnOnce(&mut Reader<'_>) -> Parsed<T>,
 ) -> Result<T> {
+    decode_up_to(VERSION, key, bytes, |_, reader| body(reader))
+}
+
+/// Like [`decode`], for an object with several versions. `body` receives the one that it has.
+fn decode_up_to<T>(
+    latest: u32,
+    key: &str,
+    bytes: &[u8],
+    body: impl FnOnce(u32, &mut Reader<'_>) -> Parsed<T>,
+) -> Result<T> {
     let content = bytes
         .split_last_chunk()
         .filter(|(content, crc)| crc32c(content).to_be_bytes() == **crc)
@@ -143,16 +185,16 @@ pub(crate) fn decode<T>(
     let corrupt = |error: WireError| Error::corrupt(key, error);
     let mut reader = Reader::new(content);
     let version = reader.u32().map_err(corrupt)?;
-    if version != VERSION {
+    if !(VERSION..=latest).contains(&version) {
         return Err(Error::conflict(format!(
-            "{key} has format version {version}, but this Millrace supports {VERSION}; upgrade it"
+            "{key} has format version {version}, but this Millrace supports {latest}; upgrade it"
         )));
     }
     if reader.nullable_string().map_err(corrupt)? != Some(key) {
         return Err(Error::corrupt(key, "it was written under another key"));
     }
 
-    body(&mut reader).map_err(corrupt)
+    body(version, &mut reader).map_err(corrupt)
 }
 
 /// Reads an offset or a sequence number. It must leave room to count on.

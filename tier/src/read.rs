@@ -7,7 +7,7 @@ use millrace_engine::{
 };
 use millrace_io::StoreAction;
 
-use crate::format::{Chunk, Entry, INDEX, Index, Manifest, Prefix};
+use crate::format::{Chunk, Entry, INDEX, Index, Manifest, Prefix, SizedChunk, SizedIndex, frames};
 use crate::producers::{Producers, complete, depth_of};
 use crate::settings::reserve;
 use crate::store::PARALLEL_MAX;
@@ -16,17 +16,30 @@ use crate::{Error, Result, Settings};
 
 /// Reads the index of an entry.
 pub async fn index(io: &Io, prefix: Prefix, entry: Entry) -> Result<Index> {
+    Ok(sized_index(io, prefix, entry).await?.index)
+}
+
+pub(crate) async fn sized_index(io: &Io, prefix: Prefix, entry: Entry) -> Result<SizedIndex> {
     if entry.is_provisional {
         let key = entry.batches_key(prefix);
         let object = io.get(&key).await?;
-        return Index::decode(&key, object.get(entry.bytes as usize..).unwrap_or_default());
+        return SizedIndex::decode(&key, object.get(entry.bytes as usize..).unwrap_or_default());
     }
 
     let key = prefix.object(entry.id, INDEX);
-    Index::decode(&key, &io.get(&key).await?)
+    SizedIndex::decode(&key, &io.get(&key).await?)
 }
 
-/// Starts to download a chunk at once. The future returns it only if its checksum is right.
+/// Returns the memory that [`chunk`] needs.
+pub(crate) fn memory_bytes(entry: Entry, sized: SizedChunk) -> usize {
+    let original_bytes = sized.original_bytes as usize;
+    if !entry.is_compressed() {
+        return original_bytes;
+    }
+    sized.chunk.length as usize + original_bytes + frames::working_bytes(original_bytes)
+}
+
+/// Starts to download a chunk at once. The future returns its batches only if its checksum is right.
 pub(crate) fn chunk(
     io: &Io,
     prefix: Prefix,
@@ -39,15 +52,39 @@ pub(crate) fn chunk(
     let call = io.call(&key, StoreAction::Get(Some(start..start + u64::from(chunk.length))));
 
     async move {
-        let (bytes, _) = call.object().await?;
+        let (mut bytes, _) = call.object().await?;
         let crc = io.compute(bytes.clone(), |bytes| crc32c(&bytes)).await?;
         if bytes.len() != chunk.length as usize || crc != chunk.crc {
             let cause =
                 format!("the {} bytes at position {start} fail their checksum", chunk.length);
             return Err(Error::corrupt(&key, cause));
         }
+
+        if entry.is_compressed() {
+            let Some(batches) = io.compute(bytes, |bytes| frames::decode(&bytes)).await? else {
+                let cause = format!("the chunk at position {start} cannot be decompressed");
+                return Err(Error::corrupt(&key, cause));
+            };
+            bytes = batches.into();
+        }
+        io.count_batches(&bytes);
         Ok(bytes)
     }
+}
+
+/// Reads as much of an entry as is possible without its index. The caller must verify the batches.
+pub(crate) async fn unindexed(io: &Io, key: &str, entry: Entry) -> Result<Bytes> {
+    let object = io.get(key).await?;
+    if !entry.is_compressed() {
+        return Ok(object);
+    }
+
+    let decode = |object: Bytes| {
+        let mut batches = Vec::new();
+        frames::append_intact(&object, &mut batches);
+        Bytes::from(batches)
+    };
+    io.compute(object, decode).await
 }
 
 /// Reads the index and all batches of an entry.
@@ -75,11 +112,11 @@ pub(crate) async fn chunk_at(
     offset: Offset,
 ) -> Result<Option<Bytes>> {
     entry.check_gap(prefix)?;
-    let chunks = index(io, prefix, entry).await?.chunks;
-    let Some(wanted) = chunks.into_iter().find(|chunk| chunk.end > offset) else { return Ok(None) };
+    let wanted = sized_index(io, prefix, entry).await?.chunks_after(offset).next();
+    let Some(wanted) = wanted else { return Ok(None) };
 
-    let _memory = reserve(io, &settings.download_memory, wanted.length as usize).await;
-    chunk(io, prefix, entry, wanted).await.map(Some)
+    let _memory = reserve(io, &settings.download_memory, memory_bytes(entry, wanted)).await;
+    chunk(io, prefix, entry, wanted.chunk).await.map(Some)
 }
 
 /// Reads the index of the last entry. Its snapshot is completed from the earlier entries.

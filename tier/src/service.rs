@@ -36,6 +36,8 @@ pub(crate) struct Env {
     pub settings: Arc<Settings>,
     /// [`Settings::provisional_max`], or zero while a broker would ignore provisional entries.
     pub provisional_max: usize,
+    /// Whether every broker can read compressed entries.
+    pub may_compress: bool,
     /// The period that the next progress report names as doubtful.
     pub doubtful_commits: Period,
     pub tasks: Tasks<Output>,
@@ -125,7 +127,7 @@ impl Env {
 /// The sizes of a tiered partition in the store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TieredSize {
-    /// The bytes in the store.
+    /// The original size of the batches in the store.
     pub stored: u64,
     /// An estimate of those among them that the local log no longer has.
     pub offloaded: u64,
@@ -178,6 +180,7 @@ impl Tier {
             is_expiry_paused: false,
             settings: Arc::new(settings),
             provisional_max: 0,
+            may_compress: false,
             doubtful_commits: Period::default(),
             tasks: Tasks::new(owner, seed),
             events: VecDeque::new(),
@@ -354,6 +357,10 @@ impl Tier {
         let is_supported = view.image.brokers().all(|broker| broker.features.contains(&feature));
         self.env.provisional_max = if is_supported { self.env.settings.provisional_max } else { 0 };
 
+        let feature = tier::compression_feature();
+        self.env.may_compress =
+            view.image.brokers().all(|broker| broker.features.contains(&feature));
+
         self.cache.expire(&mut self.env, is_disk_full);
         self.wake_all();
 
@@ -459,6 +466,13 @@ impl Tier {
         let key = self.env.visits.pop_due(self.env.now.mono)?;
         self.env.visit_times.remove(&key);
         Some(key)
+    }
+
+    /// Chooses whether a leader compresses its next uploads, if every broker can read them.
+    pub fn set_compression(&mut self, key: PartitionId, is_wanted: bool) {
+        if let Some(Partition { leader: Some(leader), .. }) = self.partitions.get_mut(&key) {
+            leader.wants_compression = is_wanted;
+        }
     }
 
     /// Does a partition's due work. The log must be running, and the owner must end its turn.

@@ -44,6 +44,7 @@ pub struct Tasks<T> {
 struct Shared {
     random: Random,
     traffic: Traffic,
+    batch_bytes_read: u64,
 }
 
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
@@ -53,7 +54,8 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 impl<T> Tasks<T> {
     /// Creates an empty set. All tokens get `owner`, and all randomness derives from `seed`.
     pub fn new(owner: u32, seed: u64) -> Self {
-        let shared = Shared { random: Random::new(seed), traffic: Traffic::default() };
+        let shared =
+            Shared { random: Random::new(seed), traffic: Traffic::default(), batch_bytes_read: 0 };
         Self { executor: task::Tasks::new(owner), shared: Arc::new(Mutex::new(shared)) }
     }
 
@@ -90,6 +92,11 @@ impl<T> Tasks<T> {
     /// Returns the totals of all requests so far.
     pub fn traffic(&self) -> Traffic {
         lock(&self.shared).traffic
+    }
+
+    /// Returns the original size of the chunks that were downloaded so far.
+    pub fn batch_bytes_read(&self) -> u64 {
+        lock(&self.shared).batch_bytes_read
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -171,6 +178,10 @@ impl Io {
             }
             _ => {}
         }
+    }
+
+    pub(crate) fn count_batches(&self, batches: &[u8]) {
+        lock(&self.shared).batch_bytes_read += batches.len() as u64;
     }
 
     pub(crate) fn record_retry(&self) {

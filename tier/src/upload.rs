@@ -4,7 +4,6 @@
 //! inside the active segment. Its producer snapshot is computed from the previous entry's and the
 //! batches, which are read anyway to verify them.
 
-use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -13,12 +12,23 @@ use millrace_engine::{AbortedTxn, BatchEnd, BatchIter, Offset, UploadSource};
 use millrace_io::budget::Reservation;
 use millrace_io::{Condition, Details};
 
-use crate::format::{Chunk, Entry, Gap, INDEX, Index, LOG, Manifest, ObjectId, PROVISIONAL};
+use crate::format::{
+    Chunk, Entry, Gap, INDEX, Index, Manifest, ObjectId, PROVISIONAL, SizedIndex, frames,
+};
 use crate::producers::{self, DEPTH_MAX, Producers, depth_of};
 use crate::settings::reserve;
 use crate::store::{ObjectWriter, PARTS_MAX};
 use crate::task::{Io, Request};
 use crate::{Error, PART_BYTES, Result, Settings, manifest, read};
+
+/// How an entry is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    Plain,
+    Compressed,
+    /// The entry is small and will be replaced, so it is never compressed.
+    Provisional,
+}
 
 /// Uploads the start of `source`. Producers that are idle for `expiration_ms` are left out.
 pub(crate) async fn append(
@@ -27,10 +37,11 @@ pub(crate) async fn append(
     draft: &mut Manifest,
     source: UploadSource,
     expiration_ms: u64,
-    is_provisional: bool,
+    form: Form,
 ) -> Result<()> {
+    let is_provisional = form == Form::Provisional;
     let directory = source.snapshot.parent().unwrap_or(&source.snapshot);
-    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, source.end, is_provisional);
+    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, source.end, form);
     let bytes_max = if is_provisional { settings.provisional_bytes } else { settings.object_bytes };
 
     let mut position = source.position;
@@ -41,7 +52,7 @@ pub(crate) async fn append(
         position = 0;
     }
 
-    let _memory = reserve_buffers(io, settings, source.length - position).await;
+    let _memory = reserve_buffers(io, settings, source.length - position, form).await;
     let mut read_bytes = settings.chunk_bytes;
     while !writer.scan.is_done && u64::from(writer.scan.bytes) < bytes_max {
         let length = u32::try_from(source.length - position).unwrap_or(u32::MAX).min(read_bytes);
@@ -87,11 +98,10 @@ pub(crate) async fn seal_at(
         return Ok(());
     }
 
-    let is_provisional = false;
-    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, end, is_provisional);
+    let mut writer = EntryWriter::new(io, settings.part_bytes, draft, end, Form::Plain);
     writer.load_previous_producers(io, draft).await?;
-    let _memory =
-        reserve_buffers(io, settings, old.iter().map(|entry| u64::from(entry.bytes)).sum()).await;
+    let bytes = old.iter().map(|entry| u64::from(entry.bytes)).sum();
+    let _memory = reserve_buffers(io, settings, bytes, Form::Plain).await;
 
     let mut aborted = Vec::new();
     let mut batches = Vec::new();
@@ -135,8 +145,7 @@ pub(crate) async fn copy(
     aborted: Vec<AbortedTxn>,
     producers: Option<Bytes>,
 ) -> Result<()> {
-    let is_provisional = false;
-    let mut writer = EntryWriter::new(io, PART_BYTES, draft, end, is_provisional);
+    let mut writer = EntryWriter::new(io, PART_BYTES, draft, end, Form::Plain);
     writer.gap = Gap::Lost;
     if !batches.is_empty() {
         writer.load_previous_producers(io, draft).await?;
@@ -158,9 +167,14 @@ pub(crate) async fn skip_to(
 }
 
 /// Reserves the memory for an upload of up to `bytes`: its parts, and the chunk that is being read.
-async fn reserve_buffers(io: &Io, settings: &Settings, bytes: u64) -> Reservation {
+async fn reserve_buffers(io: &Io, settings: &Settings, bytes: u64, form: Form) -> Reservation {
     let buffered_max = PARTS_MAX * settings.part_bytes + settings.chunk_bytes as usize;
-    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(buffered_max);
+    let mut bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(buffered_max);
+
+    if form == Form::Compressed {
+        let chunk_bytes = bytes.min(settings.chunk_bytes as usize);
+        bytes += chunk_bytes + frames::working_bytes(chunk_bytes);
+    }
     reserve(io, &settings.upload_memory, bytes).await
 }
 
@@ -195,22 +209,22 @@ enum FeedOutcome {
 }
 
 impl EntryWriter {
-    fn new(
-        io: &Io,
-        part_bytes: usize,
-        draft: &Manifest,
-        limit: Offset,
-        is_provisional: bool,
-    ) -> Self {
-        let id = manifest::new_id(io, draft, draft.end);
+    fn new(io: &Io, part_bytes: usize, draft: &Manifest, limit: Offset, form: Form) -> Self {
+        let is_provisional = form == Form::Provisional;
+        let mut id = manifest::new_id(io, draft, draft.end);
+        if form == Form::Compressed {
+            id = id.compressed();
+        }
+
+        let is_compressed = !is_provisional && id.is_compressed();
         let is_first = draft.entries().next().is_none();
-        let suffix = if is_provisional { PROVISIONAL } else { LOG };
+        let suffix = if is_provisional { PROVISIONAL } else { id.batches_suffix() };
         Self {
             id,
             is_provisional,
             gap: Gap::Compacted,
             object: ObjectWriter::new(draft.prefix.object(id, suffix), part_bytes),
-            scan: Scan { end: draft.end, limit, is_first, ..Scan::default() },
+            scan: Scan { end: draft.end, limit, is_first, is_compressed, ..Scan::default() },
         }
     }
 
@@ -240,13 +254,13 @@ impl EntryWriter {
 
     /// Uploads the wanted batches in `bytes` as one chunk.
     async fn feed(&mut self, io: &Io, bytes: Bytes) -> Result<FeedOutcome> {
-        let input = (std::mem::take(&mut self.scan), bytes.clone());
+        let input = (std::mem::take(&mut self.scan), bytes);
         let (result, scan) =
             io.compute(input, |(mut scan, bytes)| (scan.feed(&bytes), scan)).await?;
         self.scan = scan;
 
-        let (wanted, outcome) = result?;
-        self.object.write(io, bytes.slice(wanted)).await?;
+        let (chunk, outcome) = result?;
+        self.object.write(io, chunk).await?;
         Ok(outcome)
     }
 
@@ -284,12 +298,12 @@ impl EntryWriter {
             return Err(self.scan.corrupt("is out of order"));
         }
 
-        let Scan { end, bytes, chunks, producers, .. } = self.scan;
+        let Scan { end, bytes, chunks, original_lengths, producers, .. } = self.scan;
         aborted.retain(|txn| txn.first_offset < end);
         let max_timestamp =
             chunks.iter().map(|chunk| chunk.max_timestamp).max().unwrap_or(self.gap as i64);
         let producers = io.compute(producers, Producers::encode).await?;
-        let index = Index { chunks, aborted, producers };
+        let index = SizedIndex { index: Index { chunks, aborted, producers }, original_lengths };
 
         // A provisional entry has its index after its batches, in the same object.
         if self.is_provisional {
@@ -314,7 +328,7 @@ impl EntryWriter {
     }
 }
 
-/// Verifies and indexes the batches of an entry, away from the shard's thread.
+/// Verifies, compresses and indexes the batches of an entry, away from the shard's thread.
 #[derive(Default)]
 struct Scan {
     /// The offset after the batches so far.
@@ -324,17 +338,20 @@ struct Scan {
     /// Whether the entry starts at the log start, which may lie inside a batch.
     is_first: bool,
     is_done: bool,
+    is_compressed: bool,
+    /// The original size of the batches so far.
     bytes: u32,
     chunks: Vec<Chunk>,
+    original_lengths: Vec<u32>,
     producers: Producers,
     /// The offset below which `producers` reflected all batches when the scan began.
     producers_offset: Offset,
 }
 
 impl Scan {
-    /// Verifies the batches in `bytes`, and indexes them as one chunk. Returns the range that
-    /// belongs to the entry, and how to continue.
-    fn feed(&mut self, bytes: &[u8]) -> Result<(Range<usize>, FeedOutcome)> {
+    /// Verifies the batches in `bytes`, and indexes those of the entry as one chunk. Returns
+    /// that chunk, and how to continue.
+    fn feed(&mut self, bytes: &Bytes) -> Result<(Bytes, FeedOutcome)> {
         let mut batches = BatchIter::new(bytes);
         let mut wanted = 0..0;
         let mut max_timestamp = -1;
@@ -370,26 +387,37 @@ impl Scan {
         }
         self.producers.state.on_high_watermark(self.end);
 
-        if let Ok(length @ 1..) = u32::try_from(wanted.len()) {
-            let crc = crc32c(&bytes[wanted.clone()]);
-            self.chunks.push(Chunk {
-                position: self.bytes,
-                length,
-                crc,
-                end: self.end,
-                max_timestamp,
-            });
-            self.bytes += length;
-        }
+        let chunk = self.push_chunk(bytes.slice(wanted), max_timestamp);
 
         // If no batch was complete, either the read was too short or the first header is invalid.
         match (batches.position(), batches.end()) {
             (0, Some(BatchEnd::Torn { batch_bytes: Some(needed), .. })) => {
-                Ok((wanted, FeedOutcome::TooShort(u32::try_from(needed).unwrap_or(u32::MAX))))
+                Ok((chunk, FeedOutcome::TooShort(u32::try_from(needed).unwrap_or(u32::MAX))))
             }
             (0, _) => Err(self.corrupt("has an invalid header")),
-            (count, _) => Ok((wanted, FeedOutcome::Batches(count))),
+            (count, _) => Ok((chunk, FeedOutcome::Batches(count))),
         }
+    }
+
+    /// Indexes the batches that end at the current offset, and returns their stored form.
+    fn push_chunk(&mut self, batches: Bytes, max_timestamp: i64) -> Bytes {
+        let Ok(original_bytes @ 1..) = u32::try_from(batches.len()) else { return Bytes::new() };
+        self.bytes += original_bytes;
+
+        let mut stored = batches;
+        if self.is_compressed {
+            stored = frames::encode(&stored).into();
+            self.original_lengths.push(original_bytes);
+        }
+
+        self.chunks.push(Chunk {
+            position: self.chunks.last().map_or(0, |last| last.position + last.length),
+            length: u32::try_from(stored.len()).expect("a chunk comes from one segment"),
+            crc: crc32c(&stored),
+            end: self.end,
+            max_timestamp,
+        });
+        stored
     }
 
     fn corrupt(&self, problem: &str) -> Error {

@@ -86,7 +86,7 @@ impl Session {
             }
 
             bar.set_position(if bytes > 0 {
-                tasks.traffic().bytes_read
+                tasks.batch_bytes_read()
             } else {
                 results.len() as u64
             });

@@ -62,6 +62,11 @@ pub fn provisional_feature() -> FeatureRange {
     FeatureRange { name: "millrace.tier.provisional".to_owned(), ..feature() }
 }
 
+/// Returns the feature of a broker that reads compressed remote segments. It is never finalized.
+pub fn compression_feature() -> FeatureRange {
+    FeatureRange { name: "millrace.tier.compression".to_owned(), ..feature() }
+}
+
 /// Returns the id of the cluster's object store, once the controller has initialized it.
 pub fn store_id(image: &Image) -> Option<Uuid> {
     image.cluster_config()?.get(STORE_ID)?.parse().ok()

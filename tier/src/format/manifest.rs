@@ -8,8 +8,8 @@ use millrace_io::WallMs;
 use millrace_wire::{Reader, WireError, Writer};
 
 use super::{
-    INDEX, LOG, ObjectId, PAGE, PROVISIONAL, Parsed, Prefix, decode, encode, read_array,
-    read_counter, read_offset, write_array,
+    COMPRESSED_VERSION, INDEX, ObjectId, PAGE, PROVISIONAL, Parsed, Prefix, VERSION, decode,
+    decode_up_to, encode, encode_as, read_array, read_counter, read_offset, write_array,
 };
 use crate::{Error, Result};
 
@@ -20,7 +20,7 @@ pub struct Entry {
     pub id: ObjectId,
     /// The offset after the segment.
     pub end: Offset,
-    /// The size of the batches.
+    /// The size of the batches, before any compression in blocks.
     pub bytes: u32,
     /// The largest timestamp, or -1. An entry without batches has its [`Gap`] here.
     pub max_timestamp: i64,
@@ -45,7 +45,13 @@ pub enum Gap {
 impl Entry {
     /// Returns the key of the object that starts with the batches.
     pub fn batches_key(&self, prefix: Prefix) -> String {
-        prefix.object(self.id, if self.is_provisional { PROVISIONAL } else { LOG })
+        let suffix = if self.is_provisional { PROVISIONAL } else { self.id.batches_suffix() };
+        prefix.object(self.id, suffix)
+    }
+
+    /// Returns whether that object has compressed chunks, which [`crate::read::entry`] decodes.
+    pub const fn is_compressed(&self) -> bool {
+        !self.is_provisional && self.id.is_compressed()
     }
 
     /// Returns the keys of the entry's objects.
@@ -98,11 +104,17 @@ pub struct Page {
     /// The entries. Those that end at or below the log start are deleted.
     pub entries: Arc<[Entry]>,
     bytes: u64,
+    compressed_end: Option<Offset>,
 }
 
 impl Page {
     pub(crate) fn new(id: ObjectId, entries: Vec<Entry>) -> Self {
-        Self { id, bytes: bytes_of(&entries), entries: entries.into() }
+        Self {
+            id,
+            bytes: bytes_of(&entries),
+            compressed_end: compressed_end(&entries),
+            entries: entries.into(),
+        }
     }
 
     pub(crate) fn encode(&self, key: &str) -> Bytes {
@@ -316,10 +328,18 @@ impl Manifest {
         Some(first)
     }
 
+    /// Returns the lowest version that describes the entries. Earlier releases can therefore read
+    /// the manifest again once the last compressed entry has expired.
+    fn format_version(&self) -> u32 {
+        let paged = self.pages.iter().rev().find_map(|page| page.compressed_end);
+        let end = compressed_end(&self.recent).or(paged);
+        if end > Some(self.start) { COMPRESSED_VERSION } else { VERSION }
+    }
+
     /// Encodes the manifest. Provisional entries come last, so that an older reader ignores them.
     pub(crate) fn encode(&self) -> Bytes {
         let sealed = self.sealed();
-        encode(&self.prefix.manifest(), |writer| {
+        encode_as(self.format_version(), &self.prefix.manifest(), |writer| {
             writer.i64(self.sequence);
             writer.i32(self.generation);
             writer.i32(self.leader_epoch.0);
@@ -357,7 +377,7 @@ impl Manifest {
 
     /// Decodes a manifest. Its pages are empty until the caller has read them.
     pub(crate) fn decode(prefix: Prefix, bytes: &[u8], version: String) -> Result<Self> {
-        decode(&prefix.manifest(), bytes, |reader| {
+        decode_up_to(COMPRESSED_VERSION, &prefix.manifest(), bytes, |_, reader| {
             let mut manifest = Self {
                 prefix,
                 version: Some(version),
@@ -404,6 +424,11 @@ fn read_epochs(reader: &mut Reader<'_>) -> Parsed<LeaderEpochs> {
         epochs.assign(EpochEntry { epoch: LeaderEpoch(epoch), start_offset: Offset(start) });
     }
     Ok(epochs)
+}
+
+/// Returns the end of the last compressed entry.
+fn compressed_end(entries: &[Entry]) -> Option<Offset> {
+    entries.iter().rfind(|entry| entry.is_compressed()).map(|entry| entry.end)
 }
 
 fn bytes_of(entries: &[Entry]) -> u64 {

@@ -19,6 +19,7 @@ use crate::control::Control;
 use crate::format::{Entry, Manifest};
 use crate::service::Env;
 use crate::task::Io;
+use crate::upload::Form;
 use crate::{Error, Event, Result, manifest, upload};
 
 /// How soon a log that is preparing an upload is polled again, in milliseconds.
@@ -48,6 +49,8 @@ pub(crate) struct Leader {
     pub waiting: Option<(Mono, Offset)>,
     /// An estimate of the bytes that are waiting.
     pub lag_bytes: u64,
+    /// Whether the topic has `millrace.segment.compression`.
+    pub wants_compression: bool,
     /// The end of the upload that the log is preparing.
     goal: Option<Offset>,
     /// The entries so far that will replace current ones.
@@ -86,6 +89,7 @@ impl Leader {
             inherited_watermark: log.high_watermark(),
             waiting: None,
             lag_bytes: 0,
+            wants_compression: false,
             goal: None,
             staged: None,
             has_swept_empty: false,
@@ -647,16 +651,21 @@ impl Partition {
             if current.prefix.tier.is_none() { log.superseding_end() } else { from };
         let commit_from = leader.staged_goal.max(superseding_end);
 
-        let is_provisional = due == Upload::Provisional;
-        if is_provisional {
+        let form = if due == Upload::Provisional {
+            Form::Provisional
+        } else if leader.wants_compression && env.may_compress {
+            Form::Compressed
+        } else {
+            Form::Plain
+        };
+        if form == Form::Provisional {
             let delay_ms = settings.upload_interval_ms.saturating_mul(2).max(TRIM_DELAY_MS_MIN);
             leader.trims_at = env.now.mono.plus_ms(delay_ms);
         }
 
         let expiration_ms = log.spec().config.producer_id_expiration_ms;
         self.spawn(env, |io| async move {
-            upload::append(&io, &settings, &mut draft, source, expiration_ms, is_provisional)
-                .await?;
+            upload::append(&io, &settings, &mut draft, source, expiration_ms, form).await?;
             if draft.end < commit_from {
                 return Ok(Outcome::Staged(draft));
             }

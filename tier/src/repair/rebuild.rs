@@ -8,9 +8,9 @@ use std::cmp::Reverse;
 use millrace_engine::{EpochEntry, Offset};
 
 use super::salvage::intact_batches;
-use crate::Result;
-use crate::format::{Entry, Gap, LOG, Manifest, ObjectId, PAGE, PROVISIONAL, Prefix};
+use crate::format::{Entry, Gap, Manifest, ObjectId, PAGE, PROVISIONAL, Prefix};
 use crate::task::Io;
+use crate::{Result, read};
 
 /// Returns a manifest for these keys. It has an unexplained gap wherever an object is missing.
 pub(super) async fn manifest(io: &Io, prefix: Prefix, keys: &[String]) -> Result<Manifest> {
@@ -30,7 +30,7 @@ pub(super) async fn manifest(io: &Io, prefix: Prefix, keys: &[String]) -> Result
     for (id, key) in objects {
         let is_provisional = key.ends_with(PROVISIONAL);
         // Entries are built from the objects with batches, unless their offsets are covered.
-        let has_batches = is_provisional || key.ends_with(LOG);
+        let has_batches = is_provisional || key.ends_with(id.batches_suffix());
         if id.base < manifest.end || !has_batches {
             continue;
         }
@@ -41,7 +41,7 @@ pub(super) async fn manifest(io: &Io, prefix: Prefix, keys: &[String]) -> Result
         let uploaded_ms = io.now().wall.0;
         let mut entry =
             Entry { id, end: id.base, bytes: 0, max_timestamp: -1, uploaded_ms, is_provisional };
-        let object = io.get(key).await?;
+        let object = read::unindexed(io, key, entry).await?;
         for batch in intact_batches(&object, id.base) {
             let header = batch.header;
             entry.end = header.next_offset();

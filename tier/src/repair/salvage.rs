@@ -61,7 +61,9 @@ pub(super) async fn read(io: &Io, manifest: &Manifest, entry: Entry) -> Result<S
         }
         saved.aborted = index.aborted;
         saved.producers = is_whole.then_some(index.producers);
-    } else if let Some(object) = unless_damaged(io.get(&entry.batches_key(prefix)).await)? {
+    } else if let Some(object) =
+        unless_damaged(read::unindexed(io, &entry.batches_key(prefix), entry).await)?
+    {
         let next = manifest.entries_from(entry.end).next().copied().filter(|next| next.bytes > 0);
         let next_index = match next {
             Some(next) => unless_damaged(read::index(io, prefix, next).await)?,

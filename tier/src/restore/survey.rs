@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use millrace_engine::{BatchIter, EpochEntry, Offset};
 
-use crate::format::{Entry, INDEX, LOG, Manifest, ObjectId, PAGE, PROVISIONAL, Page, Prefix};
+use crate::format::{Entry, INDEX, Manifest, ObjectId, PAGE, PROVISIONAL, Page, Prefix};
 use crate::inspect::Catalog;
 use crate::task::Io;
 use crate::{Error, Result, manifest, read};
@@ -153,7 +153,8 @@ impl Survey {
         let mut later = ids.range(ObjectId { base: end, sequence: 0, nonce: 0 }..);
         let complete = later.find(|id| {
             let has = |suffix| keys.contains(&prefix.object(**id, suffix));
-            id.base > end && has(PROVISIONAL) || id.base > sealed_end && has(LOG) && has(INDEX)
+            id.base > end && has(PROVISIONAL)
+                || id.base > sealed_end && has(id.batches_suffix()) && has(INDEX)
         });
         complete.map(|id| id.base)
     }
@@ -217,7 +218,7 @@ impl Survey {
             let Some(last) = index.chunks.last().filter(|chunk| chunk.end > end) else { continue };
 
             entry.end = last.end;
-            entry.bytes = last.position.saturating_add(last.length);
+            entry.bytes = u32::try_from(batches.len()).unwrap_or(u32::MAX);
             entry.max_timestamp =
                 index.chunks.iter().map(|chunk| chunk.max_timestamp).fold(-1, i64::max);
             self.record_epochs(&batches);

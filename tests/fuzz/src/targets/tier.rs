@@ -14,8 +14,10 @@ use super::split_prefixed;
 /// Fuzzes an index, the cluster's identity, a restore's layout and an object's key.
 pub(crate) fn objects(body: &[u8]) {
     const INDEX_KEY: &str = "entry.aux";
-    if let Ok(index) = Index::decode(INDEX_KEY, &object(INDEX_KEY, body)) {
-        assert!(index.chunks.iter().all(|chunk| chunk.length > 0));
+    for version in [1, 2] {
+        if let Ok(index) = Index::decode(INDEX_KEY, &versioned_object(version, INDEX_KEY, body)) {
+            assert!(index.chunks.iter().all(|chunk| chunk.length > 0));
+        }
     }
 
     let _ = Identity::decode(body);
@@ -59,10 +61,13 @@ pub(crate) fn load_manifest(data: &[u8]) -> Option<Manifest> {
 
 /// Builds the object with this key and body, as `docs/FORMAT.md` specifies it.
 fn object(key: &str, body: &[u8]) -> Vec<u8> {
-    const VERSION: u32 = 1;
+    versioned_object(1, key, body)
+}
+
+fn versioned_object(version: u32, key: &str, body: &[u8]) -> Vec<u8> {
     let mut writer = Writer::new();
     writer.raw(b"MILLRTIR");
-    writer.u32(VERSION);
+    writer.u32(version);
     writer.nullable_string(Some(key));
     writer.raw(body);
     writer.u32(crc32c(writer.as_slice()));

@@ -366,6 +366,10 @@ impl Replicas {
         {
             match self.partitions.touch_id(key).filter(|partition| partition.is_open()) {
                 Some(partition) => {
+                    let topic = cx.topics.by_id(&cx.setup, &cx.image, key.topic);
+                    let compresses = topic.is_some_and(|topic| topic.compression_lag_ms.is_some());
+                    tiering.tier.set_compression(key, compresses);
+
                     let bytes = partition.log.is_evicting().then(|| partition.log.size_bytes());
                     tiering.tier.advance(key, &mut partition.log, &mut cx.ops);
                     if let Some(bytes) = bytes {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use millrace_replication::controller::tier::tier_id;
 use millrace_tier::format::{Entry, Manifest, PAGE, Prefix};
 use millrace_tier::task::Io;
-use millrace_tier::{has_group_state, inspect, manifest};
+use millrace_tier::{has_group_state, inspect, manifest, read};
 use millrace_wire::PartitionId;
 
 use super::{CACHE_BYTES, COMPACTED, Checked, PerTopic, Run, TIERED};
@@ -135,6 +135,19 @@ impl Run {
         missing.map_or(Ok(()), |key| Err(format!("the manifest names {key}, which does not exist")))
     }
 
+    /// Returns an entry's batches. Unless it is compressed, its object must begin with them.
+    fn stored_batches(&mut self, prefix: Prefix, entry: Entry) -> Checked<Bytes> {
+        if entry.is_compressed() {
+            let (_, batches) =
+                self.command(|io| async move { read::entry(&io, prefix, entry).await })?;
+            return Ok(batches.into());
+        }
+
+        let bucket = self.store.lock();
+        let (content, _) = &bucket.objects[&entry.batches_key(prefix)];
+        Ok(content.slice(..entry.bytes as usize))
+    }
+
     /// Checks that all objects are intact and referenced, and that the tier matches the model.
     pub(super) fn check_content(&mut self) -> Checked {
         let mut named = Vec::new();
@@ -157,20 +170,20 @@ impl Run {
         if let Some(key) = orphans.chain(bucket.uploads.keys().map(|(key, _)| key)).next() {
             return Err(format!("{key} is an orphan"));
         }
+        drop(bucket);
 
-        let Some(manifest) = self.manifest() else { return Ok(()) };
+        let Some(manifest) = self.manifest().cloned() else { return Ok(()) };
         if manifest.start.0 > self.model.deletable
             || self.logs().any(|log| log.log_start_offset() < manifest.start)
         {
             return Err(format!("the tier starts at {}, after its log", manifest.start));
         }
 
-        let mut objects = manifest.entries().map(|entry| {
-            let (content, _) = &bucket.objects[&entry.batches_key(manifest.prefix)];
-            &content[..entry.bytes as usize]
-        });
-        let end =
-            objects.try_fold(0, |offset, records| self.model.check_records(offset, records))?;
+        let mut end = 0;
+        for entry in manifest.entries() {
+            let records = self.stored_batches(manifest.prefix, *entry)?;
+            end = self.model.check_records(end, &records)?;
+        }
         if end.max(self.model.deletable) < self.end() {
             return Err(format!("the tier's records end at {end}"));
         }

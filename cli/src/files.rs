@@ -1,9 +1,12 @@
-//! Reads the text files that users name, and writes files that only their owner may read.
+//! Reads the text files that users name, writes private files, and locks log directories.
 
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
+use std::time::Duration;
 
 use millrace_properties::decode::{DecodeError, decode};
+use millrace_uring::{DirectoryLock, LOCK_FILE, lock_directory};
 use tempfile::NamedTempFile;
 
 use crate::error::CliError;
@@ -52,6 +55,24 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
         std::fs::File::open(directory)?.sync_all()
     };
     write().map_err(|error| failed(path, &error))
+}
+
+/// Locks the log directory of a stopped node.
+pub(crate) fn lock(directory: &Path) -> Result<DirectoryLock, CliError> {
+    let path = directory.join(LOCK_FILE);
+    let is_new = !path.exists();
+    let lock =
+        lock_directory(directory, Duration::ZERO).map_err(|error| failed(directory, &error))?;
+
+    // The broker must be able to open a file that root has created. Other users cannot give it away.
+    if is_new && let Ok(owner) = directory.metadata() {
+        let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
+    }
+
+    lock.ok_or_else(|| {
+        let name = directory.display();
+        CliError::refused(format!("{name}: a broker is using the directory; stop it first"))
+    })
 }
 
 /// Describes a failed file operation.

@@ -44,6 +44,7 @@ mod produce;
 mod profile;
 mod progress;
 mod quota;
+mod segments;
 mod selector;
 mod settings;
 mod start;
@@ -230,7 +231,7 @@ pub enum Tool {
     /// Create TLS certificates for a test cluster.
     #[command(subcommand)]
     Certs(certs::Certs),
-    /// Dump or verify log files without a running broker.
+    /// Dump, verify or decompress log files without a running broker.
     #[command(subcommand)]
     Log(log::Log),
     /// Inspect, verify or download the object store, or restore a cluster from it.

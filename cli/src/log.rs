@@ -1,8 +1,9 @@
 //! `millrace log` inspects log files without a broker.
 //!
-//! It never writes, and holds one batch in memory at a time. It can read the files of a running
-//! broker, whose last batch may then be incomplete.
+//! Only `decompress` writes. The others hold one batch or block in memory at a time, and can read
+//! the files of a running broker, whose last batch may then be incomplete.
 
+mod decompress;
 mod files;
 mod missing;
 mod segment;
@@ -28,6 +29,12 @@ pub enum Log {
     /// Check batches, records, indexes, snapshots and checkpoints for corruption.
     #[command(after_help = examples!["log verify data"])]
     Verify(Verify),
+    /// Turn a stopped node's compressed segments into files that Kafka and earlier versions read.
+    ///
+    /// Turn millrace.segment.compression off before you stop the node. The command checks the free
+    /// space first, and can be interrupted and repeated.
+    #[command(after_help = examples!["log decompress /disk1/data /disk2/data"])]
+    Decompress(decompress::Decompress),
 }
 
 #[derive(Debug, Args)]
@@ -62,6 +69,7 @@ impl Log {
         match self {
             Self::Dump(dump) => dump.run(),
             Self::Verify(verify) => verify.run(),
+            Self::Decompress(decompress) => decompress.run(),
         }
     }
 }
@@ -125,6 +133,12 @@ impl Dump {
             let (position, view) = match reader.next()? {
                 Step::Batch { position, view } => (position, view),
                 Step::End => break,
+                Step::CorruptBlocks(blocks) => {
+                    if blocks.end.is_none_or(|end| end.0 > self.from) {
+                        damage.push(format!("{}: {blocks}", path.display()));
+                    }
+                    continue;
+                }
                 Step::Damage { position, problem, .. } => {
                     damage.push(format!("{} at byte {position}: {problem}", path.display()));
                     if reader.skip_damage(position)? {

@@ -8,7 +8,6 @@ mod session;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use millrace_engine::Offset;
@@ -16,21 +15,21 @@ use millrace_engine::partition_metadata::{
     CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE, PARTITION_METADATA_FILE, read_meta_properties,
     read_partition_metadata,
 };
-use millrace_engine::segment::{LOG_SUFFIX, parse_file_name};
 use millrace_replication::ResourceType;
 use millrace_replication::config_key::ConfigTables;
 use millrace_replication::controller::tier::{COPY_DISABLE, is_set};
 use millrace_tier::backup::BackupId;
 use millrace_tier::format::{Manifest, Prefix};
 use millrace_tier::inspect::{self, Catalog};
-use millrace_uring::{DirectoryLock, lock_directory};
 use serde_json::{Value, json};
 
 use self::restore::Restore;
 use self::session::Session;
 use crate::error::CliError;
+use crate::files::{failed, lock};
 use crate::key_value;
 use crate::output::{self, Output};
+use crate::segments::Listing;
 use crate::settings::KnownSettings;
 
 /// The subcommands of `millrace tier`.
@@ -381,22 +380,13 @@ fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
 
 /// Returns the base offset of a partition directory's first segment, or 0 if it has none.
 fn first_segment_base(directory: &Path) -> Result<Offset, CliError> {
-    let names = names_in(directory)?;
-    let files = names.iter().filter_map(|name| parse_file_name(name));
-    let segments = files.filter(|(_, suffix)| *suffix == LOG_SUFFIX);
-    Ok(segments.map(|(base, _)| base).min().unwrap_or(Offset(0)))
-}
-
-fn lock(directory: &Path) -> Result<DirectoryLock, CliError> {
-    let refused = |reason: String| CliError::refused(format!("{}: {reason}", directory.display()));
-    let lock =
-        lock_directory(directory, Duration::ZERO).map_err(|error| refused(error.to_string()))?;
-    lock.ok_or_else(|| refused("a broker is using the directory; stop it first".to_owned()))
+    let listing = Listing::read(directory).map_err(|error| failed(directory, &error))?;
+    Ok(listing.bases().next().unwrap_or(Offset(0)))
 }
 
 fn names_in(directory: &Path) -> Result<Vec<String>, CliError> {
     let names = std::fs::read_dir(directory).and_then(|entries| {
         entries.map(|entry| Ok(entry?.file_name().display().to_string())).collect()
     });
-    names.map_err(|error| crate::files::failed(directory, &error))
+    names.map_err(|error| failed(directory, &error))
 }

@@ -5,6 +5,7 @@ mod administration;
 mod analysis;
 mod bootstrap;
 mod broker;
+mod compressed;
 mod console;
 mod consumers;
 mod containers;

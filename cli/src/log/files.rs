@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use millrace_engine::segment::{LOG_SUFFIX, parse_file_name};
 use millrace_engine::wal::is_wal_name;
 
 use crate::error::CliError;
+use crate::segments::{Listing, locate};
 
 /// A partition directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(super) struct Directory {
     pub(super) topic: String,
     /// The partition index, or 0 if the directory name has none.
     pub(super) partition: i32,
-    /// The `.log` files of the segments, in ascending order.
+    /// The files that hold the segments, in ascending order.
     pub(super) segments: Vec<PathBuf>,
 }
 
@@ -44,8 +44,8 @@ impl Directory {
 
 /// Returns the partition directories for a segment file, a partition directory or a data directory.
 pub(super) fn directories(path: &Path) -> Result<Vec<Directory>, CliError> {
-    if path.is_file() {
-        return Ok(vec![Directory::of(path)]);
+    if let Some(file) = locate(path) {
+        return Ok(vec![Directory::of(&file)]);
     }
 
     let segments = logs_in(path)?;
@@ -71,12 +71,9 @@ pub(super) fn directories(path: &Path) -> Result<Vec<Directory>, CliError> {
 }
 
 fn logs_in(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
-    let mut logs = entries(directory)?;
-    logs.retain(|path| {
-        let name = path.file_name().and_then(|name| name.to_str()).and_then(parse_file_name);
-        name.is_some_and(|(_, suffix)| suffix == LOG_SUFFIX)
-    });
-    Ok(logs)
+    let listing =
+        Listing::read(directory).map_err(|error| crate::files::failed(directory, &error))?;
+    Ok(listing.bases().map(|base| listing.path_of(base)).collect())
 }
 
 pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, CliError> {

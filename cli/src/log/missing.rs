@@ -16,6 +16,7 @@ use millrace_engine::segment::{LOG_SUFFIX, SKIP_SUFFIX, SWAP_SUFFIX};
 use millrace_engine::{BatchHeader, Offset, ShardCheckpoint};
 
 use super::files::{Directory, entries};
+use crate::segments::{CorruptBlocks, Listing};
 
 /// The state of the partitions according to a log directory's checkpoints.
 #[derive(Debug, Default)]
@@ -36,6 +37,16 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
+    /// Continues after corrupt blocks, which are reported by themselves.
+    pub(super) fn on_corrupt(&mut self, blocks: &CorruptBlocks) {
+        if let Some(end) = self.end
+            && end < blocks.start
+        {
+            self.between_segments.push(end..blocks.start);
+        }
+        self.end = self.end.max(blocks.end);
+    }
+
     /// Records the next batch of the segment that starts at `base`.
     pub(super) fn on_batch(&mut self, base: Offset, header: &BatchHeader) {
         let end = self.end.replace(header.next_offset()).unwrap_or(base);
@@ -116,10 +127,6 @@ impl Checkpoints {
 }
 
 fn file_lengths(directory: &Path) -> BTreeMap<String, u64> {
-    let paths = entries(directory).unwrap_or_default().into_iter();
-    paths
-        .filter_map(|path| {
-            Some((path.file_name()?.to_str()?.to_owned(), path.metadata().ok()?.len()))
-        })
-        .collect()
+    let entries = Listing::read(directory).map(|listing| listing.entries).unwrap_or_default();
+    entries.into_iter().map(|entry| (entry.name, entry.length)).collect()
 }

@@ -1,7 +1,6 @@
 //! Reads a segment file batch by batch, with one batch in memory at a time.
 
-use std::fs::File;
-use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use millrace_engine::BatchIter;
@@ -10,22 +9,19 @@ use millrace_engine::legacy::stored_header;
 use millrace_engine::recovery::{Hit, find_batch};
 use millrace_engine::{BatchEnd, BatchView, Offset};
 
-use millrace_engine::segment::parse_file_name;
-
 use crate::error::CliError;
 use crate::files;
+use crate::segments::{self, CorruptBlocks, READ_BYTES, SegmentFile};
 
-/// Each read requests this many bytes.
-const READ_BYTES: usize = 1 << 20;
 /// After a corrupt range, the next batch is searched for in windows of this size. A larger batch is
 /// not found.
 const SEARCH_BYTES: u64 = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct SegmentReader {
-    file: BufReader<File>,
+    file: SegmentFile,
     path: PathBuf,
-    /// The length of the file.
+    /// The original length of the file.
     pub(super) bytes: u64,
     /// The byte position of the next batch.
     pub(super) position: u64,
@@ -46,6 +42,8 @@ pub(super) enum Step<'a> {
     },
     /// The end of the file, or only zeros up to it.
     End,
+    /// Blocks of a compressed segment. The reader continues after them.
+    CorruptBlocks(CorruptBlocks),
     /// Bytes that are not a valid batch.
     Damage {
         /// The byte position of the corrupt range.
@@ -59,24 +57,25 @@ pub(super) enum Step<'a> {
 
 /// Returns the base offset in a segment's file name, or 0 if it has none.
 pub(super) fn base_of(path: &Path) -> i64 {
-    let name = path.file_name().and_then(|name| name.to_str()).and_then(parse_file_name);
-    name.map_or(0, |(offset, _)| offset.0)
+    segments::base_of(path).map_or(0, |base| base.0)
 }
 
 impl SegmentReader {
-    /// Opens a `.log` file.
+    /// Opens the file of a segment.
     pub(super) fn open(path: &Path) -> Result<Self, CliError> {
-        let failed = |error| files::failed(path, &error);
-        let file = File::open(path).map_err(failed)?;
-        let bytes = file.metadata().map_err(failed)?.len();
+        let (file, bytes) = SegmentFile::open(path).map_err(|error| files::failed(path, &error))?;
         Ok(Self {
-            file: BufReader::with_capacity(READ_BYTES, file),
+            file,
             path: path.to_path_buf(),
             bytes,
             position: 0,
             batch: Vec::new(),
             base: Offset(base_of(path)),
         })
+    }
+
+    pub(super) const fn has_corrupt_table(&self) -> bool {
+        matches!(&self.file, SegmentFile::Compressed(file) if file.has_corrupt_table)
     }
 
     /// Seeks to the next valid batch after the corruption at byte `position`. Returns false if there is
@@ -104,12 +103,19 @@ impl SegmentReader {
 
     fn seek_to(&mut self, position: u64) -> Result<(), CliError> {
         self.position = position;
-        let moved = self.file.seek(SeekFrom::Start(position));
-        moved.map(drop).map_err(|error| files::failed(&self.path, &error))
+        self.file.seek_to(position).map_err(|error| files::failed(&self.path, &error))
     }
 
     /// Reads the next batch. After [`Step::Damage`], the caller must stop or call [`Self::skip_damage`].
     pub(super) fn next(&mut self) -> Result<Step<'_>, CliError> {
+        if let SegmentFile::Compressed(file) = &mut self.file
+            && let Some(blocks) =
+                file.skip_corrupt().map_err(|error| files::failed(&self.path, &error))?
+        {
+            self.position = blocks.positions.end;
+            return Ok(Step::CorruptBlocks(blocks));
+        }
+
         let position = self.position;
         let remaining = self.bytes.saturating_sub(position);
         let header_bytes = remaining.min(HEADER_BYTES as u64);

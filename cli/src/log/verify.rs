@@ -7,12 +7,14 @@
 //! `.txnindex`, and no segment may be missing (`missing.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
 
 use millrace_engine::checkpoint_file::{LEADER_EPOCH_FILE, read_epochs};
 use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
 use millrace_engine::segment::{
-    OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, parse_file_name,
+    OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, file_name,
+    parse_file_name,
 };
 use millrace_engine::txn_index::{AbortFinder, ENTRY_BYTES};
 use millrace_engine::{AbortedTxn, BatchView, Offset, OpenBatch, producer_snapshot};
@@ -24,6 +26,7 @@ use super::segment::{SegmentReader, Step, base_of};
 use crate::consume::DECOMPRESSED_BYTES_MAX;
 use crate::error::CliError;
 use crate::output::grouped;
+use crate::segments::compressed_name;
 
 /// At most this many problems are reported for one directory.
 const PROBLEMS_MAX: usize = 100;
@@ -50,6 +53,8 @@ pub(super) struct Report {
     abort_finder: AbortFinder,
     /// The offsets of the current segment's markers that abort records.
     aborts: BTreeSet<Offset>,
+    /// The positions of the current segment's corrupt blocks.
+    unreadable: Vec<Range<u64>>,
 }
 
 /// Invalid bytes at the end of what has been read.
@@ -210,7 +215,7 @@ pub(super) fn check_directory(
     }
 
     let missing = checkpoints.map(|checkpoints| checkpoints.missing(directory, &report.gaps));
-    for std::ops::Range { start, end } in missing.unwrap_or_default() {
+    for Range { start, end } in missing.unwrap_or_default() {
         report.impact.is_incomplete = true;
         let problem = format_args!("records between offsets {start} and {end} are missing");
         report.problem(directory.path.display(), problem);
@@ -245,6 +250,11 @@ fn check_segment(
     report.bytes += reader.bytes;
     let file_bytes = reader.bytes;
 
+    report.unreadable.clear();
+    if reader.has_corrupt_table() {
+        report.problem(path.display(), "the table of its compressed blocks is corrupt");
+    }
+
     loop {
         match reader.next()? {
             Step::Batch { position, view } => {
@@ -262,6 +272,12 @@ fn check_segment(
                 batches.insert(position, summary);
             }
             Step::End => return Ok(batches),
+            Step::CorruptBlocks(blocks) => {
+                report.problem(path.display(), &blocks);
+                report.impact.is_incomplete = true;
+                report.gaps.on_corrupt(&blocks);
+                report.unreadable.push(blocks.positions);
+            }
             Step::Damage { position, problem, records } => {
                 report.problem(format_args!("{} at byte {position}", path.display()), problem);
                 report.tail.get_or_insert(Tail { bytes: file_bytes - position, records });
@@ -317,7 +333,10 @@ fn check_batch(report: &mut Report, location: &str, view: &BatchView<'_>) {
 /// Reads an index file of a segment. A missing file is not a problem, because the broker rebuilds
 /// it.
 fn read_index(report: &mut Report, log: &Path, suffix: &str) -> Option<(String, Vec<u8>)> {
-    let path = log.with_extension(suffix.trim_start_matches('.'));
+    let path = match compressed_name(log) {
+        Some(name) => log.with_file_name(file_name(name.base, suffix)),
+        None => log.with_extension(suffix.trim_start_matches('.')),
+    };
     match std::fs::read(&path) {
         Ok(bytes) => Some((path.display().to_string(), bytes)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -375,6 +394,10 @@ fn check_offset_index(report: &mut Report, log: &Path, batches: &BTreeMap<u64, B
         }
         previous_relative = relative;
         previous_position = position;
+
+        if report.unreadable.iter().any(|range| range.contains(&position.cast_unsigned())) {
+            continue;
+        }
 
         let offset = base + relative;
         match batches.get(&position.cast_unsigned()) {

@@ -23,8 +23,26 @@ pub enum MarkError {
     Invalid(#[from] TextError),
 }
 
+/// Marks a log directory, and before it the node's metadata directory. Returns whether the log
+/// directory was unmarked.
+///
+/// Only a marked metadata directory stops Kafka. It takes any other for a failed disk, and may
+/// create empty logs for its partitions elsewhere.
+pub async fn mark(
+    io: &Io,
+    log_dir: PathBuf,
+    metadata_dir: Option<PathBuf>,
+) -> Result<bool, MarkError> {
+    if let Some(metadata_dir) = metadata_dir
+        && metadata_dir != log_dir
+    {
+        set_version(io, metadata_dir).await?;
+    }
+    set_version(io, log_dir).await
+}
+
 /// Durably sets the version in `meta.properties`. Returns whether it had another one.
-pub async fn mark(io: &Io, log_dir: PathBuf) -> Result<bool, MarkError> {
+async fn set_version(io: &Io, log_dir: PathBuf) -> Result<bool, MarkError> {
     let path = log_dir.join(META_PROPERTIES_FILE);
     let content = io.read_whole(path.clone(), PROPERTIES_BYTES_MAX).await?;
     let unmarked = write_meta_properties(&read_meta_properties(&content)?);

@@ -101,9 +101,12 @@ impl Compressor {
 
         if let Some(permit) = cx.setup.shared.limits.compression.try_begin_marking() {
             let path = cx.setup.log_dirs[dir].path.clone();
+            let metadata = cx.setup.dir(cx.setup.metadata_dir_index.unwrap_or(0));
+            let metadata_path = metadata.failure.is_none().then(|| metadata.path.clone());
+
             self.marks.insert(dir, Mark::Writing);
             self.tasks.spawn(async move |io| {
-                let result = marker::mark(&io, path).await;
+                let result = marker::mark(&io, path, metadata_path).await;
                 drop(permit);
                 Outcome::Marked(dir, result)
             });

@@ -90,6 +90,9 @@ moves_and_returns() {
     same "Kafka does not have what Millrace had" "$work/millrace" "$work/kafka"
     node transact
     kafka_down
+    MILLRACE_BOOTSTRAP=$broker python3 "$here/python/survival.py" --single "$millrace" \
+        "$millrace" serve --config "$at/server.properties" --set millrace.admin.listener= 2>"$work/server.log" ||
+        fail "the moved node does not survive a kill"
 }
 
 begins_as_formatted() {

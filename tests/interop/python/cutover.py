@@ -14,6 +14,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import survival
 from broker import INTEROP, Process, run, wait
 from confluent_kafka import KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -171,6 +172,7 @@ def kill_one_on_each_side(cluster: Cluster, kafka: Kafka, load: Load, index: int
 def move(directory: str, load: Load) -> None:
     kafka, cluster = Kafka(directory), Cluster(directory, "cutover")
     checks, cluster.settings = cluster.checks, {"millrace.shards": 2}
+    cluster.settings |= {"default.replication.factor": 3, "min.insync.replicas": 2}
     prepare(cluster, kafka)
     millrace = ",".join(node.address for node in cluster.grow(3))
     load.start(kafka.bootstrap)
@@ -202,6 +204,9 @@ def move(directory: str, load: Load) -> None:
     seen += consume(millrace, len(committed) - len(seen))
     checks.equal("the aborted records that the group saw", load.aborted & set(seen), set())
     checks.equal("the records that the group missed", committed - set(seen), set())
+
+    victim = cluster.controller()
+    survival.check(survival.client(MILLRACE, "-b", millrace), victim.id, victim.kill)
     print(f"cutover: the group read {len(seen)} committed records once, and none of {len(load.aborted)} aborted ones")
 
 

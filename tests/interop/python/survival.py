@@ -5,6 +5,9 @@
 usage: survival.py COMMAND...
 The command gets the address of the active controller as its last argument. It kills that node, and starts it again if
 it is the only one. `millrace` must be on the PATH, and takes its addresses and credentials from the environment.
+
+usage: survival.py --single PROGRAM COMMAND...
+The command runs a single node, which this script starts, kills and stops. PROGRAM is the `millrace` of the client.
 """
 
 import json
@@ -81,7 +84,31 @@ def check(millrace: Client, node: int, kill: Callable[[], object]) -> None:
         millrace(f"produce {topic} {options}", lines)
 
 
+def check_single_node(millrace: Client, command: list[str]) -> None:
+    process = subprocess.Popen(command)
+
+    def restart() -> None:
+        nonlocal process
+        process.kill()
+        process.wait()
+        process = subprocess.Popen(command)
+
+    try:
+        retry(lambda: check_doctor(millrace))
+        check(millrace, controller(millrace)["broker"], restart)
+    finally:
+        process.terminate()
+        process.wait()
+
+
+def main(arguments: list[str]) -> None:
+    if arguments[0] == "--single":
+        check_single_node(client(arguments[1]), arguments[2:])
+    else:
+        local = client("millrace")
+        victim = controller(local)
+        check(local, victim["broker"], lambda: subprocess.run([*arguments, victim["address"]], check=True))
+
+
 if __name__ == "__main__":
-    local = client("millrace")
-    victim = controller(local)
-    check(local, victim["broker"], lambda: subprocess.run([*sys.argv[1:], victim["address"]], check=True))
+    main(sys.argv[1:])

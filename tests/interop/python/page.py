@@ -63,8 +63,12 @@ class Browser:
         return self.call("Runtime.evaluate", expression=expression, returnByValue=True)["result"].get("value")
 
     def shows(self, *texts: str) -> None:
-        for text in texts:
-            self.cluster.wait(text, lambda text=text: text in (self.value("document.body.innerText") or ""))
+        try:
+            for text in texts:
+                self.cluster.wait(text, lambda text=text: text in (self.value("document.body.innerText") or ""))
+        except AssertionError as error:
+            error.add_note(f"the page shows:\n{self.value('document.body.innerText')}")
+            raise
 
     def click(self, text: str) -> None:
         found = f"[...document.querySelectorAll('a, button')].find(it => it.textContent === {json.dumps(text)})"
@@ -186,7 +190,8 @@ def operations(it: Cluster) -> None:
     it.topic([first], name="archive", remote_storage_enable="true", local_retention_ms=1)
     it.topic([first], name="big")
     for name in ("archive", "big"):
-        it.write([bytes(100_000)] * 120, name=name)
+        # Each batch has 1 MB whatever the timing, so the throttled move below copies at least that much.
+        it.write([bytes(1_000_000)] * 12, name=name, message_max_bytes=1 << 20)
     consumer = it.consumer(group_protocol="consumer", client_id=ODD_NAME)
     consumer.subscribe(["big"])
     it.wait("the consumer has joined", lambda: consumer.poll(0.1) is not None)

@@ -15,9 +15,8 @@ pub(crate) mod list;
 mod reservation;
 mod working;
 
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-
-use millrace_io::FileRef;
 
 use crate::Offset;
 use crate::batch::BatchHeader;
@@ -26,6 +25,8 @@ use crate::index::lookup::FoundEntries;
 use crate::index::search::{Entry, Query};
 use crate::index::{OffsetEntry, OffsetIndex, TimeEntry, TimeIndex};
 use crate::segment::working::WorkingState;
+
+pub(crate) use working::LazyFile;
 
 /// Returns the name of a segment's `.log` file, which is its base offset in 20 digits.
 pub fn log_name(base_offset: Offset) -> String {
@@ -96,28 +97,6 @@ pub(crate) enum DeletionMode {
     RenameEmpty,
     /// The files are removed immediately.
     Remove,
-}
-
-/// A lazily opened file.
-#[derive(Debug, Default)]
-pub(crate) enum LazyFile {
-    /// The file is not open.
-    #[default]
-    Closed,
-    /// An open operation is in flight.
-    Opening,
-    /// The file is open.
-    Open(FileRef),
-}
-
-impl LazyFile {
-    /// The file, if it is open.
-    pub(crate) const fn get(&self) -> Option<&FileRef> {
-        match self {
-            Self::Open(file) => Some(file),
-            Self::Closed | Self::Opening => None,
-        }
-    }
 }
 
 /// The largest timestamp of a segment and the last offset of the batch that has it.
@@ -383,6 +362,23 @@ impl Segment {
         self.quarantined_from
             .filter(|from| *from >= position)
             .map_or(self.bytes, |from| from.min(self.bytes))
+    }
+}
+
+impl Deref for Segment {
+    type Target = WorkingState;
+
+    #[inline]
+    fn deref(&self) -> &WorkingState {
+        static SHARED: WorkingState = WorkingState::AT_REST;
+        self.working.as_deref().unwrap_or(&SHARED)
+    }
+}
+
+impl DerefMut for Segment {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut WorkingState {
+        self.working.get_or_insert_with(WorkingState::allocate)
     }
 }
 

@@ -1,13 +1,34 @@
 //! The part of a segment's state that only the working set needs.
 //!
-//! A [`Segment`] dereferences to it. The first change allocates it, and the list frees it when the
+//! A `Segment` dereferences to it. The first change allocates it, and the list frees it when the
 //! segment leaves the working set.
 
-use std::ops::{Deref, DerefMut};
+use millrace_io::FileRef;
 
 use crate::builder::NO_TIMESTAMP;
 use crate::segment::reservation::Reservation;
-use crate::segment::{LazyFile, Segment};
+
+/// A lazily opened file.
+#[derive(Debug, Default)]
+pub(crate) enum LazyFile {
+    /// The file is not open.
+    #[default]
+    Closed,
+    /// An open operation is in flight.
+    Opening,
+    /// The file is open.
+    Open(FileRef),
+}
+
+impl LazyFile {
+    /// The file, if it is open.
+    pub(crate) const fn get(&self) -> Option<&FileRef> {
+        match self {
+            Self::Open(file) => Some(file),
+            Self::Closed | Self::Opening => None,
+        }
+    }
+}
 
 /// The state of a segment that is being written, read or repaired.
 #[derive(Debug)]
@@ -31,7 +52,7 @@ pub(crate) struct WorkingState {
 }
 
 impl WorkingState {
-    const AT_REST: Self = Self {
+    pub(super) const AT_REST: Self = Self {
         file: LazyFile::Closed,
         reservation: Reservation::NONE,
         time_indexed: NO_TIMESTAMP,
@@ -44,24 +65,7 @@ impl WorkingState {
 
     #[cold]
     #[expect(clippy::unnecessary_box_returns, reason = "the allocation stays out of hot paths")]
-    fn allocate() -> Box<Self> {
+    pub(super) fn allocate() -> Box<Self> {
         Box::new(Self::AT_REST)
-    }
-}
-
-impl Deref for Segment {
-    type Target = WorkingState;
-
-    #[inline]
-    fn deref(&self) -> &WorkingState {
-        static SHARED: WorkingState = WorkingState::AT_REST;
-        self.working.as_deref().unwrap_or(&SHARED)
-    }
-}
-
-impl DerefMut for Segment {
-    #[inline]
-    fn deref_mut(&mut self) -> &mut WorkingState {
-        self.working.get_or_insert_with(WorkingState::allocate)
     }
 }

@@ -193,6 +193,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     (
         "tests/fuzz",
         &[
+            "millrace-blocks",
             "millrace-broker",
             "millrace-codegen",
             "millrace-engine",
@@ -212,6 +213,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-authorizer",
             "millrace-balance",
+            "millrace-blocks",
             "millrace-broker",
             "millrace-codegen",
             "millrace-coordinator",

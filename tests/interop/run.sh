@@ -3,7 +3,7 @@
 #
 # usage: run.sh [--bootstrap HOST:PORT] [--groups] [clients...]
 #   clients: confluent kafkapython aiokafka java franz sarama segmentio kafkajs
-#            platformatic kcat lines tools shippers oldjava frameworks answers migrate transactions exactly mirror compacted merging logdirs telemetry monitoring
+#            platformatic kcat lines tools shippers oldjava frameworks answers migrate decompressed transactions exactly mirror compacted merging segments logdirs telemetry monitoring
 #            situations zombies secured brought tls logins operators outages cluster replicas quorums membership disruptions tiered restores runbooks voters synced busy replayed pipelined checkpointed cores sharded measuring generators tuned commits; with --groups also members queues connect streams (default: all); flink cuts cutover balancing fullload endurance page alerts bottlenecks; rskafka when it is installed.
 #            Answers and those behind it start brokers of their own.
 #   --bootstrap  an already running broker; without it a Millrace of its own is started on free
@@ -34,7 +34,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[ ${#clients[@]} -gt 0 ] || clients=(confluent kafkapython aiokafka java franz sarama segmentio kafkajs platformatic kcat lines tools shippers oldjava frameworks answers migrate transactions exactly mirror compacted merging situations zombies secured brought tls logins operators outages cluster replicas quorums membership disruptions tiered restores runbooks voters synced busy replayed pipelined checkpointed cores sharded measuring generators tuned commits
+[ ${#clients[@]} -gt 0 ] || clients=(confluent kafkapython aiokafka java franz sarama segmentio kafkajs platformatic kcat lines tools shippers oldjava frameworks answers migrate decompressed transactions exactly mirror compacted merging segments situations zombies secured brought tls logins operators outages cluster replicas quorums membership disruptions tiered restores runbooks voters synced busy replayed pipelined checkpointed cores sharded measuring generators tuned commits
     logdirs telemetry monitoring ${groups:+members queues connect streams})
 
 work=$(mktemp -d)
@@ -80,10 +80,10 @@ run_client() {
         kafkajs) node "$here/node/kafkajs.js" "$bootstrap" $groups ;;
         platformatic) node "$here/node/platformatic.mjs" "$bootstrap" $groups ;;
         kcat|lines|tools|shippers|oldjava|frameworks) "$here/$1.sh" "$bootstrap" $groups ;;
-        bottlenecks|fullload|logdirs|telemetry|monitoring|alerts|cutover|balancing) "$INTEROP_CACHE/python/bin/python" "$here/python/$1.py" ;;
+        bottlenecks|decompressed|fullload|logdirs|telemetry|monitoring|alerts|cutover|balancing) "$INTEROP_CACHE/python/bin/python" "$here/python/$1.py" ;;
         rskafka) "$INTEROP_CACHE/rust/rskafka" "$bootstrap" ;;
         answers) "$here/answers.sh" admin ;;
-        migrate|transactions|exactly|mirror|compacted|merging|tls|logins|operators|outages|voters|cuts|endurance) "$here/$1.sh" ;;
+        migrate|transactions|exactly|mirror|compacted|merging|segments|tls|logins|operators|outages|voters|cuts|endurance) "$here/$1.sh" ;;
         cluster) CONTROLLER_COUNT=1 ROUNDS=KILL "$here/cluster.sh" ;;
         *) echo "no client $1"; return 2 ;;
     esac

@@ -3,6 +3,7 @@
 #
 # usage: upgrade.sh [COMMIT]            (default: the last release)
 #        upgrade.sh --tiered [COMMIT]   with a bucket, a mirror and a share group (python/upgrade_tiered.py; default: 8944e7d)
+#        upgrade.sh --compressed [COMMIT]   the way back from compressed segments (python/decompressed.py; default: 5a063907)
 # The commit is built once and kept in $INTEROP_CACHE, unless OLD_MILLRACE names a build of it. MILLRACE names the
 # new build (see run.sh).
 set -euo pipefail
@@ -12,6 +13,9 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 script=upgrade.py release=fdbc1fc
 if [ "${1:-}" = --tiered ]; then
     script=upgrade_tiered.py release=8944e7d
+    shift
+elif [ "${1:-}" = --compressed ]; then
+    script=decompressed.py release=5a063907
     shift
 fi
 old=${OLD_MILLRACE:-$("$here/build_commit.sh" "${1:-$release}")}

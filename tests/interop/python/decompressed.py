@@ -8,9 +8,8 @@ import os
 import subprocess
 from pathlib import Path
 
-from confluent_kafka import TopicPartition
-
 from broker import INTEROP, Process, run
+from confluent_kafka import TopicPartition
 from nodes import MILLRACE, Cluster, Node, play
 
 OLD_MILLRACE = os.environ.get("OLD_MILLRACE", "")

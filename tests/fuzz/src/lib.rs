@@ -24,6 +24,8 @@ const SMALL: usize = 64 << 10;
 /// The fixed memory for decompression: the output limit and the codecs' state. An LZ4 decoder holds
 /// two blocks of up to 4 MiB.
 const CODEC: usize = 4 * DECOMPRESSED_BYTES_MAX + (9 << 20);
+/// The fixed memory for the largest block of a compressed segment, in columns and joined, and a table.
+const BLOCK: usize = 2 * millrace_blocks::block::BATCH_BYTES_MAX as usize + (1 << 20);
 /// The fixed memory for compiling a regular expression or resolving a configuration.
 const REGEX: usize = 8 << 20;
 /// The fixed memory for a TLS script, each step of which may send 64 KiB.
@@ -76,6 +78,10 @@ pub const TARGETS: &[Target] = &[
     target("metadata_log", targets::metadata_log, seeds::metadata_logs, SMALL),
     target("metadata_snapshot", targets::metadata_snapshot, seeds::metadata_snapshots, SMALL),
     target("log_files", targets::log_files, seeds::log_files, SMALL),
+    target("block_file", targets::blocks::file, seeds::block_files, BLOCK),
+    target("block_table", targets::blocks::table, seeds::block_tables, SMALL),
+    target("block_columns", targets::blocks::columns, seeds::block_columns, CODEC),
+    target("block_round_trip", targets::blocks::round_trip, seeds::batches, SMALL),
     target("group_record", targets::group_record, seeds::group_records, CODEC),
     target("group_snapshot", targets::group_snapshot, seeds::group_snapshots, SMALL),
     target("subscription", targets::subscription, seeds::subscriptions, SMALL),

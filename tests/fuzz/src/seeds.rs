@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use millrace_blocks::block;
+use millrace_blocks::table::Table;
 use millrace_codegen::sample::Sampler;
 use millrace_engine::{BatchBuilder, BatchSpec, Codec, Header, ShardCheckpoint};
 use millrace_net::ApiKey;
@@ -98,6 +100,43 @@ pub(crate) fn batches() -> Vec<Vec<u8>> {
 
     seeds.push(seeds.concat());
     seeds
+}
+
+fn blocks() -> impl Iterator<Item = (block::Header, Vec<u8>)> {
+    batches().into_iter().map(|batches| block::encode(&batches).expect("the batches are valid"))
+}
+
+/// Returns compressed segments, prefixed with their original length, and the name of one.
+pub(crate) fn block_files() -> Vec<Vec<u8>> {
+    let files = blocks().map(|(header, stored)| {
+        let mut table = Table::default();
+        table.push(header);
+        [header.original_bytes().to_be_bytes().to_vec(), stored, table.encode()].concat()
+    });
+    files.chain([b"00000000000000000007-100-5.zstd.log".to_vec()]).collect()
+}
+
+/// Returns the headers of one and of several full blocks.
+pub(crate) fn block_tables() -> Vec<Vec<u8>> {
+    let header = [block::BLOCK_BYTES, 7, 100, 500, 9_000].map(u32::to_be_bytes).concat();
+    vec![header.repeat(5), header]
+}
+
+/// Returns the two decompressed frames of blocks, prefixed with the length of the first.
+pub(crate) fn block_columns() -> Vec<Vec<u8>> {
+    let decompress = |frame: &[u8]| {
+        millrace_engine::compression::decompress(Codec::Zstd, frame, 1 << 16).expect("it is valid")
+    };
+    let seeds = blocks().map(|(_, stored)| {
+        // These are the low bytes of the header's fourth field, which is the first frame's length.
+        let frame_bytes = u16::from_be_bytes([stored[14], stored[15]]);
+        let (columns, records) =
+            stored[block::Header::BYTES as usize..].split_at(frame_bytes.into());
+        let columns = decompress(columns);
+        let length = u16::try_from(columns.len()).expect("there are few batches");
+        [length.to_be_bytes().to_vec(), columns, decompress(records)].concat()
+    });
+    seeds.collect()
 }
 
 /// Returns compressed batch bodies, prefixed with the byte that selects the codec.

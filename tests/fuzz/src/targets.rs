@@ -1,6 +1,7 @@
 //! The bodies of the fuzz targets. Besides the absence of panics, many check that decoding and
 //! re-encoding is stable.
 
+pub(crate) mod blocks;
 pub(crate) mod tier;
 
 use std::sync::OnceLock;

@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
 from pathlib import Path
 
+import blocks
 import cli
 import cluster
 import flow
@@ -51,6 +52,7 @@ SWITCH = (
 )
 MUTANTS = transactions.MUTANTS + security.MUTANTS + cluster.MUTANTS + operations.MUTANTS
 MUTANTS += inputs.MUTANTS + storage.MUTANTS + shares.MUTANTS
+MUTANTS += blocks.MUTANTS
 MUTANTS += cli.MUTANTS
 MUTANTS += group_types.MUTANTS
 MUTANTS += tier.MUTANTS

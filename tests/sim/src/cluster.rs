@@ -286,7 +286,7 @@ impl Cluster {
 
         match next {
             Next::Shard(id) => {
-                self.nodes[index].step(id);
+                self.nodes[index].step(id)?;
                 // The machines after the cluster's own are the source of a mirror.
                 if index < self.terms.nodes && self.terms.scenario != Scenario::Measured {
                     self.rules.after_turn(&self.nodes, index)?;
@@ -349,7 +349,13 @@ impl Cluster {
 
     fn outcome(self, violation: Option<String>) -> Outcome {
         let traces = self.nodes.iter().map(|node| node.world.trace().hash());
+        let mut compression = crate::compression::Counts::default();
+        for node in &self.nodes {
+            compression += node.compression.counts;
+        }
+
         Outcome {
+            compression,
             violation,
             acked_count: self.client.acknowledged(),
             turns: self.nodes.iter().map(|node| node.turns).sum(),

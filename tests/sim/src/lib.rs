@@ -8,6 +8,7 @@
 
 pub mod admin;
 pub mod cluster;
+pub mod compression;
 pub mod consumer;
 mod disk_meter;
 pub mod group_log;

@@ -274,7 +274,7 @@ impl LogRun {
 
         let stamp = ProducerStamp { id: writer.id, epoch: 0, base_sequence: *sequence };
         let codec = if ids.len() > 3 { Codec::Lz4 } else { Codec::None };
-        let bytes = record::build(ids, stamp, codec, length, now.wall.0);
+        let bytes = record::build(ids, stamp, codec, |id| id.value(length), now.wall.0);
         let batch = validated(&bytes, now.wall);
 
         self.next_ticket += 1;

@@ -13,6 +13,7 @@ use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_net::messages::api_versions::FindingReport;
 use millrace_world::{Next, Rng, World, WorldConfig};
 
+use crate::compression::Monitor;
 use crate::disk_meter::DiskMeter;
 use crate::group_log;
 use crate::held::InFlight;
@@ -40,6 +41,8 @@ pub struct Machine {
     pub world: World<MessageBatch>,
     /// The transactional records that were appended, if the run has transactions.
     pub history: Option<History>,
+    /// The checker of compressed segments.
+    pub compression: Monitor,
     shards: Vec<Shard>,
     shard_count: u16,
     /// The source of each process's seed.
@@ -103,6 +106,7 @@ impl Machine {
         let mut machine = Self {
             world,
             history: plan.transactions.map(|_| History::default()),
+            compression: Monitor::default(),
             shards: Vec::new(),
             shard_count: plan.shards,
             rng: Rng::new(plan.seed ^ 0x6D61_6368_696E_6531),
@@ -204,6 +208,11 @@ impl Machine {
         plant::complete_early(self.plant, &mut self.world, id, &mut self.ops);
         self.alter_writes();
 
+        self.compression.plant(self.plant, &mut self.world, id, &mut self.ops);
+        if let Err(violation) = self.compression.observe(self.world.disk(), &mut self.ops) {
+            self.violation.get_or_insert(violation);
+        }
+
         // The transaction state of each log must match the batches that were appended to it.
         if let Some(history) = &mut self.history {
             history.record_appends(&self.world, &self.ops, &held);
@@ -300,7 +309,7 @@ impl Machine {
         }
     }
 
-    /// Returns the first mismatch between a log and its group coordinator or transaction state.
+    /// Returns the first violation in a group coordinator, a transaction state or a compression.
     pub fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }

@@ -21,6 +21,7 @@
 //!   --bad-store     boundary values in the objects of a store
 //!   --power         short runs with plain clients and power losses
 //!   --transactions  short runs with transactions, groups and compaction
+//!   --compressed    run only the seeds that compress segments
 //!   --tell          print every event
 //!   --all           continue after a seed that finds a violation
 //!   --plant P       plant the bug named P, to see which checker finds it
@@ -36,7 +37,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use millrace_sim::cluster::Parameters;
 use millrace_sim::outcome::Outcome;
 use millrace_sim::plan::{Plan, Plant};
-use millrace_sim::{cluster, log_run, run};
+use millrace_sim::{cluster, compression, log_run, run};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -55,6 +56,7 @@ struct Options {
     kind: Kind,
     is_traced: bool,
     keeps_going: bool,
+    requires_compression: bool,
     plant: Plant,
     cluster_plant: cluster::Plant,
 }
@@ -152,13 +154,14 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--bad-store" => options.kind = Kind::BadStore,
             "--power" => options.kind = Kind::Power,
             "--transactions" => options.kind = Kind::Transactions,
+            "--compressed" => options.requires_compression = true,
             "--tell" => options.is_traced = true,
             "--all" => options.keeps_going = true,
             other => {
                 let flags = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
                              --disaster --balance --zones --bad-source --bad-store --service \
-                             --retention --tell --all --plant";
+                             --retention --compressed --tell --all --plant";
                 return Err(format!("{other} is none of {flags}"));
             }
         }
@@ -212,10 +215,15 @@ fn play_all(options: &Options) -> u64 {
     let mut failed = 0;
     let mut acked = 0;
     let mut turns = 0;
+    let mut compressing_seeds = 0;
+    let mut segments = compression::Counts::default();
     let mut last_progress = Instant::now();
+    let mut seeds = (0..u64::MAX)
+        .map(|index| first.wrapping_add(index))
+        .filter(|seed| !options.requires_compression || compression::is_enabled(*seed));
 
     while done < count && begin.elapsed() < time_limit && (failed == 0 || options.keeps_going) {
-        let seed = first.wrapping_add(done);
+        let seed = seeds.next().expect("no run exhausts the seeds");
         SEED.store(seed, Ordering::Relaxed);
         let mut outcome = play(options, seed);
 
@@ -233,12 +241,17 @@ fn play_all(options: &Options) -> u64 {
         done += 1;
         acked += outcome.acked_count + outcome.transaction_count;
         turns += outcome.turns;
+        compressing_seeds += u64::from(outcome.compression.compressed > 0);
+        segments += outcome.compression;
         if last_progress.elapsed() > Duration::from_secs(5) {
             last_progress = Instant::now();
             progress(done, acked, turns, begin);
         }
     }
 
+    if compressing_seeds > 0 {
+        println!("segments were compressed in {compressing_seeds} runs: {segments:?}");
+    }
     progress(done, acked, turns, begin);
     failed
 }

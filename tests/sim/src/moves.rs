@@ -11,7 +11,7 @@ use millrace_world::{Disk, Rng};
 use crate::cluster::{self, Parameters};
 use crate::outcome::Outcome;
 use crate::plan::{Event, Plan};
-use crate::{run, setup};
+use crate::{compression, run, setup};
 
 /// The log directories. The second is on a filesystem of its own.
 pub const LOG_DIRS: [&str; 2] = [setup::LOG_DIR, "/disk2"];
@@ -19,7 +19,7 @@ pub const LOG_DIRS: [&str; 2] = [setup::LOG_DIR, "/disk2"];
 /// Runs a seed of one of the other modes with moves.
 pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let rng = &mut Rng::new(seed ^ 0x6D_6F76_6573);
-    let inner_seed = rng.word();
+    let inner_seed = inner_seed(seed, rng);
     let plant = cluster::Plant::default();
     let mut plan = match seed % 16 {
         0 => Plan { uses_tls: false, ..Plan::of_seed(inner_seed) },
@@ -36,6 +36,16 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     }
     plan.events.sort_by_key(|&(at, _)| at);
     run::run_traced(plan, report)
+}
+
+/// Draws the seed of the other mode, which compresses segments exactly if `seed` does.
+fn inner_seed(seed: u64, rng: &mut Rng) -> u64 {
+    loop {
+        let inner = rng.word();
+        if compression::is_enabled(inner) == compression::is_enabled(seed) {
+            return inner;
+        }
+    }
 }
 
 /// Returns the request that moves these partitions to a log directory.

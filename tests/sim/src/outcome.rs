@@ -27,6 +27,8 @@ pub struct Outcome {
     pub states_compared: u64,
     /// The number of those comparisons in which the coordinator had loaded a snapshot.
     pub snapshots_compared: u64,
+    /// What was done with compressed segments.
+    pub compression: crate::compression::Counts,
     /// The number of shard turns.
     pub turns: u64,
 }

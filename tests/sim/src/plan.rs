@@ -5,7 +5,7 @@ use millrace_world::{FailingOp, Faults, Rng};
 
 use crate::admin::TopicSpec;
 use crate::oracle::{Contract, Guarantee};
-use crate::{consumer, groups, producer, transactional};
+use crate::{compression, consumer, groups, producer, transactional};
 
 /// One millisecond of simulated time, in ns.
 pub const MS: u64 = 1_000_000;
@@ -61,11 +61,17 @@ pub enum Plant {
     HastyHead,
     /// Torn groups in the write-ahead log are accepted as valid.
     TornGroup,
+    /// A compressed file replaces its segment without an fsync.
+    UnsyncedBlocks,
+    /// A segment is removed before the name of its compressed file is durable.
+    UnsyncedReplacement,
+    /// A compressed file with a corrupt write replaces its segment, as if it had not been read back.
+    UnverifiedBlocks,
 }
 
 impl Plant {
     /// All variants.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 25] = [
         Self::None,
         Self::AckBeforeWrite,
         Self::LazySync,
@@ -88,6 +94,9 @@ impl Plant {
         Self::AckBeforeWalSync,
         Self::HastyHead,
         Self::TornGroup,
+        Self::UnsyncedBlocks,
+        Self::UnsyncedReplacement,
+        Self::UnverifiedBlocks,
     ];
 }
 
@@ -122,6 +131,8 @@ pub enum Event {
     DeleteTopic,
     /// Random partitions are moved to a random log directory.
     Move,
+    /// Segment compression is switched on or off for each topic, with a new lag.
+    SwitchCompression,
 }
 
 /// The plan of a run, which is fixed before the run starts.
@@ -151,6 +162,8 @@ pub struct Plan {
     pub wal_bytes: u64,
     /// The settings of the transactional producers, if the run has any.
     pub transactions: Option<transactional::Profile>,
+    /// The size of the segments, if the run compresses them.
+    pub compressed_segment_bytes: Option<u64>,
     /// Whether the run omits groups and the compacted topic.
     pub is_plain: bool,
     /// Whether clients use TLS.
@@ -196,9 +209,31 @@ fn with_merging(seed: u64, mut topic: TopicSpec) -> TopicSpec {
     topic
 }
 
+/// Makes a topic compress each segment as soon as it closes.
+pub fn compress_topic(topic: &mut TopicSpec, segment_bytes: u64) {
+    let bytes = segment_bytes.to_string();
+    let settings = [
+        (compression::CODEC, "zstd"),
+        (compression::LAG_MS, "0"),
+        ("internal.segment.bytes", &bytes),
+    ];
+    topic.configs.extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
+}
+
+/// Makes a producer's batches fit into a segment. Most producers also get values that compress.
+pub fn fit_producer(producer: &mut producer::Profile, segment_bytes: u64, rng: &mut Rng) {
+    producer.record_bytes_max =
+        producer.record_bytes_max.min(segment_bytes / (producer.records_max + 2));
+    producer.is_compressible = rng.chance_per_mille(850);
+}
+
 impl Plan {
     /// Returns the default plan for a seed.
     pub fn of_seed(seed: u64) -> Self {
+        Self::uncompressed(seed).with_compression(seed)
+    }
+
+    fn uncompressed(seed: u64) -> Self {
         let rng = &mut Rng::new(seed);
         let few_shards = [1, 1, 2, 3][rng.index(4)];
         let count = 1 + rng.index(3);
@@ -230,9 +265,40 @@ impl Plan {
             // A small write-ahead log is full most of the time.
             wal_bytes: [0, 4 << 10, 16 << 10, 64 << 10, 256 << 10][rng.index(5)],
             transactions: transactional::Profile::of_seed(seed),
+            compressed_segment_bytes: None,
             is_plain: false,
             plant: Plant::None,
         }
+    }
+
+    /// Adds segment compression, if the seed has it.
+    fn with_compression(mut self, seed: u64) -> Self {
+        if !compression::is_enabled(seed) {
+            return self;
+        }
+
+        // Only the largest records fill a segment of several blocks. A short run needs tiny ones.
+        let rng = &mut Rng::new(seed ^ 0x7A73_7464);
+        let has_large = self.producers.iter().any(|producer| producer.record_bytes_max > 10_000);
+        let segment_bytes = if has_large && rng.chance_per_mille(300) {
+            3 << 19
+        } else {
+            rng.between(1_000, 1_000 + 6 * self.faults_end / MS)
+        };
+        self.compressed_segment_bytes = Some(segment_bytes);
+        for topic in &mut self.topics {
+            compress_topic(topic, segment_bytes);
+        }
+        for producer in &mut self.producers {
+            fit_producer(producer, segment_bytes, rng);
+        }
+
+        // A change of settings also makes the broker check its segments, which a short run needs.
+        for _ in 0..rng.between(3, 8) {
+            self.events.push((rng.below(self.faults_end), Event::SwitchCompression));
+        }
+        self.events.sort_by_key(|&(at, _)| at);
+        self
     }
 
     /// Whether the machine has a second disk, to which partitions are moved.
@@ -254,7 +320,7 @@ impl Plan {
             transactions: None,
             is_plain: true,
             uses_tls: false,
-            ..Self::of_seed(seed)
+            ..Self::uncompressed(seed)
         };
         // The delays shrink to fit the short run.
         plan.faults.spike_ms_max = plan.faults.spike_ms_max.div_ceil(30);
@@ -272,7 +338,7 @@ impl Plan {
             plan.events.push((rng.between(faults_end / 3, faults_end), Event::LosePower));
         }
         plan.events.sort_by_key(|&(at, _)| at);
-        plan
+        plan.with_compression(seed)
     }
 
     /// Returns a plan for a short run with transactions, groups and compaction.
@@ -280,7 +346,7 @@ impl Plan {
         let rng = &mut Rng::new(seed ^ 0x74_786E);
         let wants_offsets = rng.chance_per_mille(700);
         // The workloads are derived from a seed, so this searches for one that has both.
-        let (seed, profile) = loop {
+        let (inner_seed, profile) = loop {
             let seed = rng.word();
             let profile = transactional::Profile::of_seed(seed);
             if let Some(profile) = profile.filter(|profile| profile.has_offsets() == wants_offsets)
@@ -299,7 +365,7 @@ impl Plan {
             uses_tls: false,
             producers: Vec::new(),
             consumers: Vec::new(),
-            ..Self::of_seed(seed)
+            ..Self::uncompressed(inner_seed)
         };
         // The delays shrink to fit the short run.
         plan.faults.spike_ms_max = plan.faults.spike_ms_max.div_ceil(100);
@@ -310,7 +376,7 @@ impl Plan {
 
         let cleanup_interval = "transaction.abort.timed.out.transaction.cleanup.interval.ms";
         plan.settings.push((cleanup_interval, rng.between(5, 100).to_string()));
-        plan
+        plan.with_compression(seed)
     }
 }
 
@@ -376,6 +442,7 @@ pub fn producer_profile(rng: &mut Rng) -> producer::Profile {
         in_flight_max: 1 + rng.index(5),
         records_max: rng.between(1, 8),
         record_bytes_max,
+        is_compressible: false,
         codec: if rng.chance_per_mille(200) { Codec::Lz4 } else { Codec::None },
         pause_max: rng.between(1, 60) * MS,
         corruption_rate: if rng.chance_per_mille(300) { 30 } else { 0 },
@@ -446,6 +513,7 @@ fn events(rng: &mut Rng, faults_end: u64, has_groups: bool) -> Vec<(u64, Event)>
                 | Event::DeleteRecords
                 | Event::List
                 | Event::Move
+                | Event::SwitchCompression
                 | Event::DeleteTopic => kind,
             };
             events.push((at, event));

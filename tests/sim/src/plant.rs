@@ -41,6 +41,9 @@ pub fn complete_early<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops
         | Plant::LooseOffset
         | Plant::HastyHead
         | Plant::TornGroup
+        | Plant::UnsyncedBlocks
+        | Plant::UnsyncedReplacement
+        | Plant::UnverifiedBlocks
         | Plant::TurnedMarker => false,
     };
     if !ops.iter().any(is_hit) {

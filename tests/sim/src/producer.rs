@@ -42,6 +42,8 @@ pub struct Profile {
     pub records_max: u64,
     /// The maximum size of a record's value in bytes.
     pub record_bytes_max: u64,
+    /// Whether the values are repetitive instead of random.
+    pub is_compressible: bool,
     /// The compression codec of the batches.
     pub codec: Codec,
     /// The maximum pause between requests, in ns.
@@ -378,7 +380,10 @@ impl Producer {
 
         let length = self.rng.between(8, self.profile.record_bytes_max);
         let length = usize::try_from(length).expect("a small value");
-        let bytes = record::build(&ids, stamp, self.profile.codec, length, TIMESTAMP_MS);
+        let value =
+            if self.profile.is_compressible { RecordId::repetitive_value } else { RecordId::value };
+        let bytes =
+            record::build(&ids, stamp, self.profile.codec, |id| value(id, length), TIMESTAMP_MS);
         queue.batches.push_back(Batch {
             ids,
             bytes,

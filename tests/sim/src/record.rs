@@ -38,6 +38,14 @@ impl RecordId {
         value
     }
 
+    /// Like [`Self::value`], but the filler repeats one word, so that it compresses.
+    pub fn repetitive_value(self, length: usize) -> Vec<u8> {
+        let mut value = self.value(WORD_BYTES);
+        value.extend(self.filler(WORD_BYTES).repeat(length / WORD_BYTES));
+        value.truncate(length);
+        value
+    }
+
     /// Parses and verifies a value. The error describes the corruption.
     pub fn of_value(value: &[u8]) -> Result<Self, String> {
         let word = |position: usize| {
@@ -47,7 +55,7 @@ impl RecordId {
         let id = Self { producer: word(0)?, number: word(4)? };
 
         let expected = id.value(value.len());
-        if value == expected {
+        if value == expected || value == id.repetitive_value(value.len()) {
             return Ok(id);
         }
 
@@ -68,13 +76,13 @@ pub fn build(
     ids: &[RecordId],
     stamp: ProducerStamp,
     codec: Codec,
-    value_bytes: usize,
+    value_of: impl Fn(RecordId) -> Vec<u8>,
     timestamp_ms: i64,
 ) -> Bytes {
     let spec = BatchSpec { codec, producer: stamp, ..BatchSpec::default() };
     let mut builder = BatchBuilder::new(spec);
     for id in ids {
-        builder.append(timestamp_ms, None, Some(&id.value(value_bytes)), &[]);
+        builder.append(timestamp_ms, None, Some(&value_of(*id)), &[]);
     }
     builder.build().expect("all codecs are in")
 }
@@ -126,7 +134,7 @@ mod tests {
     fn a_batch_reads_back_and_a_corrupt_byte_is_detected() {
         let ids = [0, 1, 2].map(|number| RecordId { producer: 3, number });
         for codec in [Codec::None, Codec::Lz4] {
-            let batch = build(&ids, ProducerStamp::default(), codec, 50, 1000);
+            let batch = build(&ids, ProducerStamp::default(), codec, |id| id.value(50), 1000);
             let records = read(&batch).expect("readable");
             let expected: Vec<_> = (0..).map(Offset).zip(ids).collect();
             assert_eq!(records, expected);

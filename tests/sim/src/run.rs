@@ -3,6 +3,7 @@
 use millrace_world::{ClientId, FailingOp, Faults, Next, Rng};
 
 use crate::admin::{Admin, AdminResult, Task};
+use crate::compression;
 use crate::consumer::{self, Consumer, Session};
 use crate::groups::{self, Groups, Profile as GroupProfile};
 use crate::keyed::{Keyed, Profile as KeyedProfile};
@@ -13,7 +14,7 @@ use crate::oracle::{Oracle, TopicPartition};
 use crate::outcome::Outcome;
 use crate::plan::{self, Event, MS, Plan, Plant};
 use crate::producer::Producer;
-use crate::transactional::{History, Transactional};
+use crate::transactional::{History, LEDGER_TOPIC, Transactional};
 
 /// How long the clients may go without progress after the faults have ended.
 const SETTLE_MS_MAX: u64 = 180_000;
@@ -67,8 +68,10 @@ struct Run {
     has_io_error: bool,
     /// When the operator restarts the broker because of that.
     repair_at: Option<u64>,
-    /// The step at which the machine crashes because a move is ending.
+    /// The step at which the machine crashes because a move or a compression is ending.
     crash_step: Option<u64>,
+    /// The number of compressions up to the previous step.
+    compressed_count: u64,
 }
 
 /// Runs the default plan for a seed.
@@ -108,6 +111,7 @@ pub fn run_traced(plan: Plan, mut report: Option<&mut dyn FnMut(&str)>) -> Outco
         offsets_removed: groups::offsets_removed(run.machine.world.disk()),
         states_compared: run.machine.compared,
         snapshots_compared: run.machine.compared_snapshots,
+        compression: run.machine.compression.counts,
         turns: run.machine.turns,
     }
 }
@@ -163,6 +167,7 @@ impl Run {
             has_io_error: false,
             repair_at: None,
             crash_step: None,
+            compressed_count: 0,
             rng,
             plan,
         }
@@ -191,7 +196,7 @@ impl Run {
 
         self.apply_due_events();
         self.disrupt_transactions();
-        self.disrupt_moves();
+        self.disrupt_renames();
         self.maybe_restart();
         self.advance_phase();
         if let Some(groups) = &mut self.groups {
@@ -356,7 +361,11 @@ impl Run {
         // The plan's topics are created first. Each later one gets clients of its own.
         if self.stable_count >= self.plan.topics.len() {
             self.temporary_topics.push(number);
-            let profile = plan::producer_profile(&mut self.rng);
+            let mut profile = plan::producer_profile(&mut self.rng);
+            if let Some(bytes) = self.plan.compressed_segment_bytes {
+                plan::fit_producer(&mut profile, bytes, &mut self.rng);
+            }
+
             let partitions = 0..self.oracle.topics[number].partitions.len();
             let topic_partitions: Vec<_> =
                 partitions.map(|partition| TopicPartition { topic: number, partition }).collect();
@@ -440,10 +449,17 @@ impl Run {
         }
     }
 
-    /// Crashes the machine during or shortly after the renames of some moves.
-    fn disrupt_moves(&mut self) {
+    /// Crashes the machine during or shortly after the renames of some moves and compressions.
+    fn disrupt_renames(&mut self) {
         if std::mem::take(&mut self.machine.is_promoting) && self.rng.chance_per_mille(200) {
             self.crash_step = Some(self.steps + self.rng.below(8).pow(2));
+        }
+
+        let count = self.machine.compression.counts.compressed;
+        if std::mem::replace(&mut self.compressed_count, count) < count
+            && self.rng.chance_per_mille(40)
+        {
+            self.crash_step = Some(self.steps + self.rng.below(6).pow(2));
         }
 
         if self.crash_step == Some(self.steps) && self.phase == Phase::Faulty {
@@ -558,6 +574,7 @@ impl Run {
             Event::JumpClock(ms) => self.machine.world.jump_wall(ms),
             Event::Reset => self.reset_random_connection(),
             Event::Move => self.move_partitions(),
+            Event::SwitchCompression => self.switch_compression(),
             Event::DeleteRecords => self.delete_records(),
             Event::List => self.queue_listings(),
             Event::CreateTopic => self.create_temporary_topic(),
@@ -584,7 +601,10 @@ impl Run {
         let previous = self.oracle.find(&name, millrace_wire::Uuid::ZERO);
         let is_free = previous.is_none_or(|topic| self.oracle.topics[topic].is_being_deleted);
         if is_free && self.stable_count == self.plan.topics.len() && self.admin.is_done() {
-            let spec = plan::topic(&mut self.rng, &name);
+            let mut spec = plan::topic(&mut self.rng, &name);
+            if let Some(bytes) = self.plan.compressed_segment_bytes {
+                plan::compress_topic(&mut spec, bytes);
+            }
             self.admin.add(&self.oracle, Task::Create(spec));
         }
     }
@@ -624,6 +644,21 @@ impl Run {
         );
         let world = &mut self.machine.world;
         Link::connect(world).send(world, &request, 2);
+    }
+
+    fn switch_compression(&mut self) {
+        let topics = self.plan.topics.iter().map(|topic| topic.name.as_str());
+        for topic in topics.chain(self.plan.transactions.map(|_| LEDGER_TOPIC)) {
+            let codec = if self.rng.chance_per_mille(800) { "zstd" } else { "none" };
+            let lag_ms = self.rng.below(8).pow(2).to_string();
+            let mut settings = vec![(compression::CODEC, codec), (compression::LAG_MS, &lag_ms)];
+            if topic == LEDGER_TOPIC {
+                settings.push(("internal.segment.bytes", "400"));
+            }
+
+            let world = &mut self.machine.world;
+            Link::connect(world).send(world, &compression::alter_request(topic, &settings), 1);
+        }
     }
 
     fn reset_random_connection(&mut self) {

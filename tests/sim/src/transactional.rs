@@ -33,6 +33,7 @@ pub use crate::transactional::history::History;
 use crate::transactional::outcomes::Outcomes;
 use crate::transactional::process::Process;
 use crate::transactional::step::Dialect;
+pub(crate) use crate::transactional::wire::TOPIC as LEDGER_TOPIC;
 use crate::transactional::witness::Witness;
 
 /// How long a transaction may outlast its timeout once the faults have ended. This covers the

@@ -40,9 +40,6 @@ use crate::link::Socket;
 pub(super) const TOPIC: &str = "t";
 const TOPIC_ID: Uuid = Uuid(0x7007);
 pub(super) const PARTITIONS: i32 = 2;
-/// The topic's settings, with which its segments roll within a run.
-pub(super) const CONFIGS: [(&str, &str); 2] =
-    [("min.insync.replicas", "2"), ("segment.ms", "1500")];
 const METADATA_VERSION: i16 = 30;
 pub(super) const SESSION_MS: u64 = 600;
 /// How long a fetch of the metadata waits for more, ns.
@@ -464,7 +461,7 @@ impl Controller {
         let mut records =
             vec![Record::Topic(TopicRecord { name: TOPIC.to_owned(), topic_id: TOPIC_ID })];
 
-        records.extend(CONFIGS.map(|(name, value)| {
+        records.extend(self.terms.topic_configs().map(|(name, value)| {
             Record::Config(ConfigRecord {
                 resource_type: ResourceType::Topic.id(),
                 resource_name: TOPIC.to_owned(),

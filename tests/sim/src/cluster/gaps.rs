@@ -3,11 +3,13 @@
 //! A consumer that reaches the end of any in-sync replica must have every key's last value and no
 //! deleted key. All replicas must become readable and rejoin the ISR, and no old copy may remain.
 
+pub mod restores;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use millrace_engine::segment::{LOG_SUFFIX, parse_file_name};
-use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, BatchView, OpenBatch};
+use millrace_engine::segment::file_name;
+use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, BatchView, Offset, OpenBatch};
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
@@ -18,7 +20,7 @@ use super::node::{Node, id_of, leader_index};
 use super::script::Script as _;
 use super::terms::Scenario;
 use super::{Cluster, Parameters, Plant, REPLICAS, SECOND};
-use crate::moves;
+use crate::{compression, moves};
 
 const TOPIC: &str = "gaps";
 
@@ -191,12 +193,10 @@ impl Run {
         })
     }
 
-    fn segments(&self, node: usize) -> Vec<PathBuf> {
+    fn segments(&self, node: usize) -> Vec<(Offset, PathBuf)> {
         let disk = self.cluster.nodes[node].world.disk();
         let directory = moves::directory(disk, &format!("{TOPIC}-0"));
-        let mut entries = disk.list(&directory).unwrap_or_default();
-        entries.retain(|entry| matches!(parse_file_name(&entry.name), Some((_, LOG_SUFFIX))));
-        entries.iter().map(|entry| directory.join(&entry.name)).collect()
+        compression::segment_files(disk, &directory).into_iter().collect()
     }
 
     fn inject(&mut self, fault: Fault, is_compacted: bool) -> Result<(), String> {
@@ -251,13 +251,13 @@ impl Run {
     /// Kills a node, and deletes, empties or (if `may_shorten`) truncates its segment at `index`.
     fn lose_segment(&mut self, node: usize, index: usize, may_shorten: bool) {
         self.cluster.nodes[node].kill(self.cluster.now + SECOND);
-        let path = self.segments(node).remove(index);
+        let (base, path) = self.segments(node).remove(index);
         let disk = self.cluster.nodes[node].world.disk_mut();
         let mut content = disk.content(&path).expect("it was listed").to_vec();
 
         // A `.skip` file gives up the records, as if startup had not noticed their loss.
         if self.cluster.terms.plant == Plant::ForgottenSegments {
-            disk.put(path.with_extension("skip"), Vec::new());
+            disk.put(path.with_file_name(file_name(base, ".skip")), Vec::new());
         }
         match self.cluster.rng.below(if may_shorten { 3 } else { 2 }) {
             0 => return disk.erase(path),
@@ -271,25 +271,21 @@ impl Run {
         // The first node may be the only controller.
         let node = 1 + self.cluster.rng.index(REPLICAS - 1);
         self.cluster.nodes[node].lose_power(self.cluster.now + SECOND);
-
-        let Some(first) = self.segments(node).into_iter().next() else { return };
-        for extension in ["log", "index", "timeindex"] {
-            self.cluster.nodes[node].world.disk_mut().erase(first.with_extension(extension));
-        }
+        self.remove_first_segments(node, 1);
     }
 
     fn remove_first_segments(&mut self, node: usize, count: usize) {
-        for path in self.segments(node).into_iter().take(count) {
-            for extension in ["log", "index", "timeindex"] {
-                self.cluster.nodes[node].world.disk_mut().erase(path.with_extension(extension));
+        for (base, path) in self.segments(node).into_iter().take(count) {
+            let disk = self.cluster.nodes[node].world.disk_mut();
+            disk.erase(&path);
+            for suffix in [".index", ".timeindex"] {
+                disk.erase(path.with_file_name(file_name(base, suffix)));
             }
         }
     }
 
     fn remove_starts(&mut self) -> Result<(), String> {
-        let second = self.segments(2).remove(1);
-        let name = second.file_name().and_then(|name| name.to_str());
-        let (start, _) = name.and_then(parse_file_name).expect("it is a segment");
+        let (start, _) = self.segments(2).remove(1);
         self.start = start.0;
         // Each key was written at the offset of its number.
         self.expected.retain(|key, _| i64::from(*key) >= start.0);
@@ -327,9 +323,11 @@ impl Run {
     }
 
     fn flip_bit(&mut self, node: usize, index: usize) {
-        // These are the length, the magic byte and a record of the first batch.
-        let position = [9, 16, 65][self.cluster.rng.index(3)];
-        let path = self.segments(node).remove(index);
+        let (_, path) = self.segments(node).remove(index);
+        // These are in the first zstd frame, or the first batch's length, magic byte and record.
+        let is_compressed = compression::compressed_name(&path).is_some();
+        let positions = if is_compressed { [20, 25, 35] } else { [9, 16, 65] };
+        let position = positions[self.cluster.rng.index(3)];
         self.cluster.nodes[node].world.disk_mut().flip_bit(path, position);
     }
 

@@ -3,7 +3,6 @@
 
 mod naming;
 
-use std::path::Path;
 use std::sync::Arc;
 
 use millrace_broker::config::membership::StaticVoter;
@@ -24,6 +23,7 @@ use super::cost::Meter;
 use super::terms::{Control, Naming, Parameters, Scenario};
 use super::watchdog::Watchdog;
 use super::{Plant, SECOND, balance, boundaries, disaster};
+use crate::compression::{self, Monitor};
 use crate::disk_meter::DiskMeter;
 use crate::{moves, setup};
 
@@ -82,6 +82,7 @@ pub(super) struct Node {
     /// The number of processes that were started.
     pub(super) incarnations: u64,
     pub(super) world: World<MessageBatch>,
+    pub(super) compression: Monitor,
     shards: Vec<Shard>,
     deadlines: Vec<Option<Mono>>,
     rng: Rng,
@@ -149,6 +150,7 @@ impl Node {
                 .then(|| CLUSTER_ID.to_owned()),
             incarnations: 0,
             world,
+            compression: Monitor::default(),
             shards: Vec::new(),
             deadlines: vec![None; shards.into()],
             paused_until: rng.below(SECOND / 10),
@@ -220,6 +222,12 @@ impl Node {
         let mut settings = settings.map(|(name, value)| (name, value.to_owned())).to_vec();
 
         settings.extend(self.terms.merge_ms().map(|ms| ("millrace.merge.ms", ms.to_string())));
+        // Every third process leaves its segments as they are, so the replicas have different forms.
+        if self.terms.has_compression() && self.incarnations % 3 != 2 {
+            let lag_ms = if self.index == 2 { "300" } else { "0" };
+            settings.push((compression::CODEC, "zstd".to_owned()));
+            settings.push((compression::LAG_MS, lag_ms.to_owned()));
+        }
         super::sickness::adjust_settings(self.terms, &mut settings);
         if self.terms.has_share_group {
             settings.extend(super::share::settings(self.terms));
@@ -512,7 +520,7 @@ impl Node {
     }
 
     /// Runs one turn of a shard: delivers its completions, and submits its new operations.
-    pub(super) fn step(&mut self, id: ShardId) {
+    pub(super) fn step(&mut self, id: ShardId) -> Result<(), String> {
         self.turns += 1;
         let now = self.world.deliver(id, &mut self.completions);
         let shard = &mut self.shards[usize::from(id.0)];
@@ -521,7 +529,8 @@ impl Node {
         }
         if shard.is_finished() {
             self.deadlines[usize::from(id.0)] = None;
-            return self.completions.clear();
+            self.completions.clear();
+            return Ok(());
         }
 
         if let Some(percent) = self.disk_percent {
@@ -542,8 +551,10 @@ impl Node {
             let time = self.world.time();
             self.world.trace_mut().line(format_args!("{time} log: {record}"));
         }
+        self.compression.observe(self.world.disk(), &mut self.ops)?;
         self.world.submit(id, &mut self.ops);
         self.measure_disk();
+        Ok(())
     }
 
     /// Schedules the restart of a process that has ended. It is an error if it had no reason to end.
@@ -629,12 +640,7 @@ impl Node {
     /// Returns the bytes of all segments of a partition.
     pub(super) fn log_of(&self, topic: &'static str, partition: i32) -> Vec<u8> {
         let dir = moves::directory(self.world.disk(), &format!("{topic}-{partition}"));
-        let names = self.world.disk().list(&dir).unwrap_or_default();
-        let is_log =
-            |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "log");
-        let logs = names.into_iter().filter(|entry| is_log(&entry.name));
-        let parts = logs.filter_map(|entry| self.world.disk().content(dir.join(entry.name)));
-        let mut bytes = parts.collect::<Vec<_>>().concat();
+        let mut bytes = compression::log_bytes(self.world.disk(), &dir);
 
         // The newest bytes may still be held in memory instead of in the segment.
         if let Some((_, log)) = self.logs_of(topic).find(|(index, _)| *index == partition)

@@ -17,10 +17,10 @@ use millrace_replication::controller::{ELR_VERSION, KRAFT_VERSION};
 use millrace_wire::Uuid;
 use millrace_world::Rng;
 
-use super::controller::{CONFIGS, PARTITIONS, TOPIC};
+use super::controller::{PARTITIONS, TOPIC};
 use super::node::id_of;
 use super::{Parameters, REPLICAS};
-use crate::moves;
+use crate::{compression, moves};
 
 /// The kind of a request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +52,14 @@ impl Operator {
             if terms.is_legacy && image.feature_level(ELR_VERSION) > 0 {
                 return (Operation::Other, set_feature(ELR_VERSION, 0));
             }
-            return create(TOPIC.to_owned(), PARTITIONS);
+            return create(terms, TOPIC.to_owned(), PARTITIONS);
         }
 
+        if terms.has_compression() && rng.chance_per_mille(200) {
+            let codec = if rng.chance_per_mille(700) { "zstd" } else { "none" };
+            let request = compression::alter_request(TOPIC, &[(compression::CODEC, codec)]);
+            return (Operation::Other, frame(&request));
+        }
         if terms.has_moves && rng.chance_per_mille(950) {
             let partitions = (0..PARTITIONS).map(|index| (TOPIC, index));
             return (
@@ -64,7 +69,7 @@ impl Operator {
         }
 
         let frame = match rng.below(5) {
-            0 => return create(format!("more-{}", rng.below(2)), 1),
+            0 => return create(terms, format!("more-{}", rng.below(2)), 1),
             1 => frame(&ElectLeadersRequest { topic_partitions: None, ..Default::default() }),
             2 => set_feature([ELR_VERSION, KRAFT_VERSION][rng.index(2)], 1),
             _ => {
@@ -127,7 +132,7 @@ fn set_feature(name: &str, max_version_level: i16) -> Vec<u8> {
     frame(&UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() })
 }
 
-fn create(name: String, num_partitions: i32) -> (Operation, Vec<u8>) {
+fn create(terms: Parameters, name: String, num_partitions: i32) -> (Operation, Vec<u8>) {
     let config = |(name, value): (&str, &str)| CreatableTopicConfig {
         name: name.to_owned(),
         value: Some(value.to_owned()),
@@ -136,7 +141,7 @@ fn create(name: String, num_partitions: i32) -> (Operation, Vec<u8>) {
         name,
         num_partitions,
         replication_factor: i16::try_from(REPLICAS).expect("few"),
-        configs: CONFIGS.map(config).into(),
+        configs: terms.topic_configs().map(config).into(),
         ..CreatableTopic::default()
     };
     (

@@ -158,6 +158,18 @@ impl Parameters {
         if reads_own_records { None } else { crate::plan::merge_ms(self.seed) }
     }
 
+    /// Whether the brokers compress segments by default. The excluded scenarios check sizes or costs.
+    pub(super) const fn has_compression(&self) -> bool {
+        crate::compression::is_enabled(self.seed)
+            && !matches!(self.scenario, Scenario::Measured | Scenario::Balance)
+    }
+
+    /// Returns the settings of the clients' topic.
+    pub(super) const fn topic_configs(&self) -> [(&'static str, &'static str); 2] {
+        let segment_ms = if self.has_compression() { "300" } else { "1500" };
+        [("min.insync.replicas", "2"), ("segment.ms", segment_ms)]
+    }
+
     /// Derives the naming from the seed. The residues are among those that select each `control`.
     pub(super) const fn naming(&self) -> Naming {
         match (self.control, self.seed % 16) {

@@ -17,6 +17,7 @@ use millrace_wire::Reader;
 use millrace_world::{Disk, World};
 
 use super::wire::{self, PARTITIONS, TOPIC};
+use crate::compression;
 use crate::held::Appended;
 use crate::moves;
 use crate::setup::LOG_DIR;
@@ -280,15 +281,8 @@ fn is_index_right(disk: &Disk, index: i32, model: &Model, entries: &[AbortedTxn]
 /// Whether a partition's files have records of a producer within some offsets.
 fn has_records(disk: &Disk, index: i32, producer: i64, range: &Range<i64>) -> bool {
     let directory = moves::directory(disk, &format!("{TOPIC}-{index}"));
-    let paths = disk
-        .list(&directory)
-        .unwrap_or_default()
-        .into_iter()
-        .map(|entry| directory.join(entry.name));
-    let logs = paths.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
-
-    let batches = logs.flat_map(|path| BatchIter::new(disk.content(path).unwrap_or_default()));
-    batches.map(|batch| batch.header).any(|header| {
+    let bytes = compression::log_bytes(disk, &directory);
+    BatchIter::new(&bytes).map(|batch| batch.header).any(|header| {
         header.producer_id.0 == producer
             && header.record_count > 0
             && range.contains(&header.base_offset.0)
@@ -364,12 +358,10 @@ fn state_of(batch: &BatchView<'_>) -> Option<TransactionLogValue> {
 /// Returns the range of offsets that a log's files hold.
 fn offsets_on_disk(disk: &Disk, topic: &str, index: i32) -> Range<i64> {
     let directory = moves::directory(disk, &format!("{topic}-{index}"));
-    let names = disk.list(&directory).unwrap_or_default();
-    let bases =
-        names.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse::<i64>().ok());
+    let files = compression::segment_files(disk, &directory);
+    let Some((last, path)) = files.last_key_value() else { return 0..0 };
 
-    let last = bases.clone().max().unwrap_or(0);
-    let content = disk.content(directory.join(format!("{last:020}.log"))).unwrap_or_default();
-    let end = BatchIter::new(content).last().map_or(last, |batch| batch.header.next_offset().0);
-    bases.min().unwrap_or(0)..end
+    let content = compression::original_bytes(disk, path);
+    let end = BatchIter::new(&content).last().map_or(last.0, |batch| batch.header.next_offset().0);
+    files.keys().next().unwrap_or(last).0..end
 }

@@ -31,7 +31,7 @@ use super::Profile;
 use crate::setup::LOG_DIR;
 
 /// The topic's name.
-pub(super) const TOPIC: &str = "ledger";
+pub(crate) const TOPIC: &str = "ledger";
 /// The topic's partition count.
 pub(super) const PARTITIONS: i32 = 3;
 /// The transactional id that all processes have.

@@ -4,7 +4,7 @@
 use millrace_sim::cluster::Plant;
 use millrace_sim::cluster::gaps::{Fault, play};
 
-fn print_log_line(line: &str) {
+pub(crate) fn print_log_line(line: &str) {
     if line.contains(" log: ") {
         println!("{line}");
     }
@@ -15,7 +15,7 @@ fn incomplete_replicas_are_repaired_and_serve_no_gap() {
     let seeds = std::env::var("GAPS_SEEDS").map_or(6, |count| count.parse().expect("a number"));
     for fault in Fault::ALL {
         let mut rebuilds = 0;
-        for seed in 0..seeds {
+        for seed in (0..seeds).chain(millrace_sim::compression::seeds().take(2)) {
             rebuilds += play(seed, fault, Plant::None, None).unwrap_or_else(|_| {
                 let result = play(seed, fault, Plant::None, Some(&mut print_log_line));
                 panic!("{fault:?}, seed {seed}: {result:?}")

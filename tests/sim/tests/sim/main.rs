@@ -3,6 +3,7 @@
 mod backup;
 mod boundaries;
 mod cluster;
+mod compression;
 mod contract;
 mod crashes;
 mod descriptors;

@@ -44,3 +44,10 @@ fn a_topic_that_was_deleted_during_an_outage_frees_its_space() {
 fn one_wrong_clock_expires_nothing_but_a_month_of_downtime_does() {
     check(6);
 }
+
+#[test]
+fn compressed_segments_let_a_disk_hold_more_than_its_size() {
+    let outcome = play(10, None);
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.compression.compressed > 0);
+}

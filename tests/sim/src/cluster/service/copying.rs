@@ -151,10 +151,11 @@ impl Run {
 
     fn create_backlog_topic(&mut self, plan: Plan, nodes: &[usize]) -> Checked {
         let is_compacted = plan.transfer == Transfer::Return && self.rng().chance_per_mille(500);
+        let has_small_segments = is_compacted || self.cluster.terms.has_compression();
         let settings = [
             ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
             ("delete.retention.ms", "2000"),
-            ("internal.segment.bytes", if is_compacted { "50000" } else { "1000000" }),
+            ("internal.segment.bytes", if has_small_segments { "50000" } else { "1000000" }),
             ("min.insync.replicas", "1"),
         ];
         let assignments = (0..plan.partitions).map(|partition_index| CreatableReplicaAssignment {

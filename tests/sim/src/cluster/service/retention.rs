@@ -21,6 +21,7 @@ use crate::cluster::script::Script as _;
 use crate::cluster::terms::{Control, Scenario};
 use crate::cluster::tier::Checked;
 use crate::cluster::{Cluster, Parameters, REPLICAS, SECOND};
+use crate::compression;
 use crate::outcome::Outcome;
 
 const TOPIC: &str = "kept";
@@ -76,18 +77,26 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
         has_moves: false,
         ..Parameters::scripted(seed, REPLICAS, Scenario::Service)
     };
+    // The other parts need their records to fill the disks.
+    let compresses = terms.has_compression() && seed.is_multiple_of(2);
     let mut run = Run::of(Cluster::new(terms, report.is_some()));
     for node in &mut run.cluster.nodes {
         node.set_disk_size(DISK_BYTES);
         node.overrides.push(("millrace.retention.disk.percent", "80".to_owned()));
         node.overrides.push(("leader.imbalance.check.interval.seconds", "5".to_owned()));
+        node.overrides
+            .push((compression::CODEC, if compresses { "zstd" } else { "none" }.to_owned()));
         node.adjust_setup = |setup| {
             setup.storage.retention_check_ms = 1_000;
             setup.storage.initial_task_delay_ms = 0;
         };
     }
 
-    let (name, part) = PARTS[usize::try_from(seed % PARTS.len() as u64).expect("it is an index")];
+    let (name, part) = if compresses {
+        ("compressed flood", Run::compressed_flood as Part)
+    } else {
+        PARTS[usize::try_from(seed % PARTS.len() as u64).expect("it is an index")]
+    };
     let troubled = run.cluster.rng.index(REPLICAS);
     run.guard = Some(Guard { troubled });
     let has_voters =
@@ -298,6 +307,41 @@ impl Run {
         require(
             stored_mib(&self.cluster.nodes[next(troubled)]) >= 16,
             "the others keep their records",
+        )
+    }
+
+    /// Writes records that compress to half of their size.
+    fn fill_compressible(&mut self, mib: usize) -> Checked {
+        for index in (0..3).cycle().take((mib << 20) / RECORD_BYTES) {
+            let words = (0..RECORD_BYTES / 16).map(|_| self.cluster.rng.word().to_be_bytes());
+            let value = words.collect::<Vec<_>>().as_flattened().repeat(2);
+            let mut builder = BatchBuilder::new(BatchSpec::default());
+            builder.append(self.cluster.nodes[0].world.now().wall.0, None, Some(&value), &[]);
+
+            let batch = builder.build().expect("it is not compressed");
+            self.write(Target::Leader(TOPIC, index), TOPIC, index, batch)?;
+            self.pause(40)?;
+        }
+        Ok(())
+    }
+
+    /// The records exceed a disk unless they are compressed, also on a node that catches up.
+    fn compressed_flood(&mut self, troubled: usize) -> Checked {
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        self.take_down(troubled)?;
+        self.fill_compressible(25)?;
+        self.cluster.nodes[troubled].resume();
+        self.until("the node catches up", is_in_sync)?;
+        require(stored_mib(&self.cluster.nodes[troubled]) == 25, "the node has all records")?;
+
+        self.guard = None;
+        self.idle(10)?;
+        self.retries = 0;
+        self.fill_compressible(20)?;
+        require(self.retries == 0, "no write is refused")?;
+        require(
+            self.cluster.nodes.iter().all(|node| (28..45).contains(&stored_mib(node))),
+            "retention counts the stored bytes",
         )
     }
 

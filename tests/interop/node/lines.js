@@ -1,7 +1,7 @@
-// The lines of a file through kafkajs: lines.js BOOTSTRAP TOPIC IN OUT [--groups].
+// The lines of a file through kafkajs: lines.js BOOTSTRAP TOPIC IN OUT [--groups | --read].
 //
 // Creates the topic and writes one record per line to its one partition. With --groups it reads them
-// in a group of its own and writes them to OUT, a line each.
+// in a group of its own and writes them to OUT, a line each. --read only does that, with an existing topic.
 
 const assert = require("node:assert");
 const fs = require("node:fs");
@@ -59,6 +59,8 @@ async function main() {
   const [bootstrap, topic, source, target, mode] = process.argv.slice(2);
   const lines = split(fs.readFileSync(source));
   const kafka = new Kafka({ clientId: "lines", brokers: [bootstrap], logLevel: logLevel.ERROR });
+  if (mode === "--read") return read(kafka, topic, lines.length, target);
+
   const admin = kafka.admin();
   await admin.connect();
   await admin.createTopics({ topics: [{ topic, numPartitions: 1, replicationFactor: 1 }] });

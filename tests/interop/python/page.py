@@ -197,10 +197,17 @@ def operations(it: Cluster) -> None:
     it.wait("the consumer has joined", lambda: consumer.poll(0.1) is not None)
     with Browser(it) as browser:
         browser.call("Page.navigate", url=f"http://127.0.0.1:{third.admin_port}/#topics")
-        browser.shows("archive\tin sync\t1\t1\t12 MB\t12 MB\t0 B")
+        browser.shows("archive\tin sync\t1\t1\t12 MB\t12 MB\t0 B\tnone")
         browser.click("Topic")
         browser.lists("Topics", "archive", "big", "__consumer_offsets")
         browser.picture("tiered")
+
+        # Only the last of twelve segments stays uncompressed.
+        it.topic([first], name="packed", segment_bytes=1 << 20, millrace_segment_compression="zstd",
+                 millrace_segment_compression_lag_ms=0)
+        it.write([bytes(1_000_000)] * 12, name="packed", message_max_bytes=1 << 20)
+        browser.shows("\t91%\t")
+
         for link, *texts in [
             ("archive", "remote.storage.enable\ttrue\ttopic"),
             ("Groups", "Stable"),

@@ -187,12 +187,12 @@ impl BatchBuilder {
     ///
     /// It fails if this build lacks the codec, and panics if the batch exceeds 2^31 - 1 bytes.
     pub fn build(self) -> Result<Bytes, CompressionError> {
-        self.build_at_level(self.spec.level)
+        self.build_with(self.spec.codec, self.spec.level)
     }
 
-    /// Like [`Self::build`], with another compression level.
-    pub(crate) fn build_at_level(&self, level: Level) -> Result<Bytes, CompressionError> {
-        let spec = self.spec;
+    /// Like [`Self::build`], with another codec and level.
+    pub(crate) fn build_with(&self, codec: Codec, level: Level) -> Result<Bytes, CompressionError> {
+        let spec = BatchSpec { codec, ..self.spec };
         let compressed = match spec.codec {
             Codec::None => Cow::Borrowed(self.body.as_slice()),
             Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => {

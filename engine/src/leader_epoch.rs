@@ -89,7 +89,11 @@ impl LeaderEpochs {
         {
             return EpochChange::Unchanged;
         }
+        self.replace_from(entry)
+    }
 
+    #[cold]
+    fn replace_from(&mut self, entry: EpochEntry) -> EpochChange {
         while let Some(last) = self.entries.last()
             && (last.epoch > entry.epoch || last.start_offset >= entry.start_offset)
         {

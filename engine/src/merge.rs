@@ -19,6 +19,9 @@ use crate::validate::{
 /// A batch with more bytes of uncompressed records compresses well alone. A full batch of the Java
 /// producer, which has 16 KiB by default, is above this.
 pub const SMALL_BYTES_MAX: usize = 12 << 10;
+/// A codec gains little on this many bytes of records, and would keep their segment from compressing.
+pub const TINY_BYTES_MAX: usize = 1 << 10;
+
 /// The most bytes of uncompressed records in a merged batch, which a consumer decompresses whole.
 pub const MERGED_BYTES_MAX: usize = 128 << 10;
 
@@ -34,6 +37,7 @@ struct Format {
     level: Level,
     timestamps: TimestampPlan,
     body_bytes_max: usize,
+    skips_codec_if_tiny: bool,
 }
 
 /// A valid batch that may be merged with others.
@@ -99,11 +103,17 @@ impl SmallBatch {
                 TimestampType::LogAppendTime => TimestampPlan::LogAppendTime,
             },
             body_bytes_max: MERGED_BYTES_MAX.min(stored_bytes_max).min(rules.record_bytes_max),
+            skips_codec_if_tiny: false,
         };
 
         let batch =
             Self { header, received: records.clone(), decompressed, earliest, latest, format };
         batch.fits(0, header.base_timestamp).then_some(batch)
+    }
+
+    /// Stores the records without a codec, unless their merged batch exceeds [`TINY_BYTES_MAX`].
+    pub const fn skip_codec_if_tiny(&mut self) {
+        self.format.skips_codec_if_tiny = true;
     }
 
     /// Returns the uncompressed records.
@@ -113,7 +123,7 @@ impl SmallBatch {
 
     /// Returns the batch as it was received, if it could be stored like that.
     pub fn unchanged(&self) -> Option<ValidatedBatch> {
-        let is_storable = self.header.codec() == Ok(self.format.codec)
+        let is_storable = self.header.codec() == Ok(self.format.codec_for(self.body().len()))
             && self.header.max_timestamp == self.latest.max(NO_TIMESTAMP);
         is_storable.then(|| self.format.wrap(self.received.clone()))
     }
@@ -134,6 +144,14 @@ fn is_portable(base: i64, timestamp: i64) -> bool {
 }
 
 impl Format {
+    const fn codec_for(&self, body_bytes: usize) -> Codec {
+        if self.skips_codec_if_tiny && body_bytes <= TINY_BYTES_MAX {
+            Codec::None
+        } else {
+            self.codec
+        }
+    }
+
     fn wrap(&self, bytes: Bytes) -> ValidatedBatch {
         ValidatedBatch {
             timestamps: self.timestamps,
@@ -195,7 +213,8 @@ impl MergedBatch {
 
     /// Compresses the records into a batch, which fits in the topic's `max.message.bytes`.
     pub fn build(&self, level: Level) -> Result<ValidatedBatch, CompressionError> {
-        Ok(self.format.wrap(self.builder.build_at_level(level)?))
+        let codec = self.format.codec_for(self.body_bytes());
+        Ok(self.format.wrap(self.builder.build_with(codec, level)?))
     }
 }
 

@@ -130,7 +130,10 @@ impl Spares {
         if self.0.len() < Self::COUNT_MAX
             && waiting.response.as_slice().len() <= Self::RESPONSE_BYTES_MAX
         {
-            waiting.transaction = None;
+            // The test spares ordinary requests a call of the destructor.
+            if waiting.transaction.is_some() {
+                waiting.transaction = None;
+            }
             self.0.push(waiting);
         }
     }
@@ -167,7 +170,9 @@ impl Handler<'_> {
         // The responses of partitions are queued, so none arrives before the request is parked.
         let key = self.api.requests.next_key();
         let mut waiting = self.api.produce_spares.take(to);
-        waiting.transaction = view.transactional_id.map(|id| Box::new(InTransaction::new(id)));
+        if let Some(id) = view.transactional_id {
+            waiting.transaction = Some(Box::new(InTransaction::new(id)));
+        }
         waiting.acks = view.acks;
         waiting.timeout_ms = view.timeout_ms;
         waiting.response.begin(&view);
@@ -288,9 +293,13 @@ impl Handler<'_> {
 
         let index = partition.index;
         let records = request.frame.slice(partition.records.unwrap_or_default());
-        if info.merge_ms > 0 && self.try_merge(info, index, &records, ticket, effort, waiting) {
+        let rules = if info.merge_ms == 0 {
+            &info.rules
+        } else if self.try_merge(info, index, &records, ticket, effort, waiting) {
             return Ok(());
-        }
+        } else {
+            &merging::rules_for_unmerged(info, &records)
+        };
 
         let origin = Origin::Client { produce_version: request.to.version };
         // Before any batch is sent, a less busy shard may be chosen to validate the whole request.
@@ -298,8 +307,7 @@ impl Handler<'_> {
             waiting.delegate = self.choose_delegate(request, info, &records);
         }
         if waiting.validates_inline(effort) {
-            let validated =
-                validate_within(&records, origin, &info.rules, self.cx.now.wall, effort);
+            let validated = validate_within(&records, origin, rules, self.cx.now.wall, effort);
             if !validated.as_ref().is_err_and(Effort::is_exceeded_by) {
                 return self.send_batch(info, index, records.len(), validated, ticket, waiting);
             }

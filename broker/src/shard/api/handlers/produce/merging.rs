@@ -1,15 +1,29 @@
 //! Passes the small batches of a topic with `millrace.merge.ms` to their owner, uncompressed.
 
 use bytes::Bytes;
-use millrace_engine::ValidationRules;
-use millrace_engine::merge::SmallBatch;
+use millrace_engine::batch::HEADER_BYTES;
+use millrace_engine::merge::{SmallBatch, TINY_BYTES_MAX};
 use millrace_engine::validate::Effort;
+use millrace_engine::{BatchHeader, Codec, CompressionPolicy, ValidationRules};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 
 use super::Waiting;
 use crate::shard::api::Handler;
 use crate::shard::context::{MergeRequest, OwnerRequest, PartitionId, TopicInfo};
+
+/// Returns the rules for a batch that a merging topic cannot merge, such as an idempotent one. Like
+/// a merged batch, a tiny one gets no codec if its segment will be compressed.
+pub(super) fn rules_for_unmerged(info: &TopicInfo, records: &[u8]) -> ValidationRules {
+    let is_left_to_segment = info.compression_lag_ms.is_some()
+        && records.len() <= HEADER_BYTES + TINY_BYTES_MAX
+        && BatchHeader::parse(records).is_ok_and(|header| header.codec() == Ok(Codec::None));
+    if is_left_to_segment {
+        ValidationRules { compression: CompressionPolicy::Producer, ..info.rules }
+    } else {
+        info.rules
+    }
+}
 
 impl Handler<'_> {
     /// Validates a batch and sends it to its partition, if it can be merged. Returns whether it did.
@@ -32,11 +46,14 @@ impl Handler<'_> {
             info.rules.message_bytes_max.min(info.log_config.segment_bytes as usize);
         let rules = ValidationRules { message_bytes_max, ..info.rules };
         let to = &waiting.to;
-        let Some(batch) =
+        let Some(mut batch) =
             SmallBatch::validate(records, to.version, &rules, self.cx.now.wall, effort)
         else {
             return false;
         };
+        if info.compression_lag_ms.is_some() {
+            batch.skip_codec_if_tiny();
+        }
 
         // The window leaves half of the request's timeout for replication.
         let window_ms = match u64::try_from(waiting.timeout_ms) {

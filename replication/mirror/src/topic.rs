@@ -19,8 +19,14 @@ pub(crate) const SOURCE_ID: &str = "millrace.mirror.source.id";
 /// The prefix of the hidden topic settings that record why a partition has stopped.
 pub(crate) const FAILED: &str = "millrace.mirror.failed.";
 /// The settings that are copied only when a topic is created, because they depend on the cluster.
-const INITIAL_SETTINGS: [&str; 4] =
-    ["flush.messages", "flush.ms", "millrace.durability", "min.insync.replicas"];
+const INITIAL_SETTINGS: [&str; 6] = [
+    "flush.messages",
+    "flush.ms",
+    "millrace.durability",
+    "millrace.segment.compression",
+    "millrace.segment.compression.lag.ms",
+    "min.insync.replicas",
+];
 /// The settings that are copied only at creation, and only if this cluster has an object store.
 pub(crate) const TIER_SETTINGS: [&str; 3] =
     ["local.retention.bytes", "local.retention.ms", "remote.storage.enable"];

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use millrace_engine::{BatchIter, ProducerStamp, RecordIter};
+use millrace_engine::{BatchIter, Codec, ProducerId, ProducerStamp, RecordIter};
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 
@@ -166,6 +166,31 @@ fn incompressible_segments_stay_and_are_remembered() {
 }
 
 #[test]
+fn a_merging_topic_leaves_tiny_batches_to_segment_compression() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker =
+        start(dir.path(), &with_settings(&[], &["millrace.merge.ms=1", "compression.type=zstd"]));
+    let mut connection = broker.connect();
+    let id = ProducerId(connection.producer_id());
+    let idempotent = |base_sequence| ProducerStamp { id, epoch: 0, base_sequence };
+    let plain = ProducerStamp::default();
+
+    for (topic, tiny_codec) in [("zstd", Codec::None), ("none", Codec::Zstd)] {
+        connection.create_topic(topic, 1, &[(SETTING, topic)]);
+        for (stamp, bytes) in
+            [(plain, 200), (idempotent(0), 200), (plain, 2000), (idempotent(1), 2000)]
+        {
+            connection.append(topic, 0, batch(stamp, [vec![7; bytes]]));
+        }
+
+        let records = connection.fetch(topic, 0, 0).unwrap().records.unwrap();
+        let codecs: Vec<_> =
+            BatchIter::new(&records).flat_map(|view| view.header.codec()).collect();
+        assert_eq!(codecs, [tiny_codec, tiny_codec, Codec::Zstd, Codec::Zstd]);
+    }
+}
+
+#[test]
 fn a_corrupt_block_fails_only_its_own_offsets() {
     let dir = tempfile::tempdir().unwrap();
     assert!(start_filled(dir.path(), &[]).stop());
@@ -182,6 +207,33 @@ fn a_corrupt_block_fails_only_its_own_offsets() {
         assert_eq!(fetch(&broker, offset).map(|next| next > offset), expected, "offset {offset}");
     }
     broker.await_metric("millrace_segments_corrupt", 2);
+}
+
+#[test]
+fn a_compressed_file_is_kept_if_the_log_file_beside_it_differs() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(start_filled(dir.path(), &[]).stop());
+    let compressed = files(dir.path(), ".zstd.log");
+    let contents: Vec<_> = compressed.iter().flat_map(fs::read).collect();
+    let decompress = || {
+        let mut command = std::process::Command::new(MILLRACE);
+        assert!(command.args(["log", "decompress"]).arg(dir.path()).status().unwrap().success());
+    };
+    decompress();
+    corrupt_middle_block(&files(dir.path(), ".log")[1]);
+
+    let restart = || assert_eq!(read_from(&Broker::start(dir.path(), &[]), 60), 100);
+    for resolve in [&decompress as &dyn Fn(), &restart] {
+        for (path, content) in compressed.iter().zip(&contents) {
+            fs::write(path, content).unwrap();
+        }
+        resolve();
+
+        assert!(files(dir.path(), ".zstd.log").is_empty());
+        let duplicate = compressed[1].with_extension("log.duplicate");
+        assert_eq!(files(dir.path(), ".duplicate"), [duplicate.as_path()]);
+        fs::remove_file(duplicate).unwrap();
+    }
 }
 
 #[test]
@@ -208,7 +260,7 @@ fn corrupt_and_removed_files_are_repaired_from_a_replica_and_compressed_again() 
 }
 
 #[test]
-fn a_move_copies_the_compressed_files() {
+fn a_move_copies_the_compressed_files_and_marks_their_destination() {
     let dirs = Dirs::new();
     let broker = dirs.start_with(&["a", "b"], &with_settings(&[], &SETTINGS));
     let mut connection = broker.connect();
@@ -226,6 +278,19 @@ fn a_move_copies_the_compressed_files() {
     wait_until("the destination is marked", || {
         fs::read_to_string(dirs.path("b").join("meta.properties")).unwrap().contains("compressed")
     });
+
+    assert!(broker.stop());
+    let decompress = |names: &[&str]| {
+        let paths = names.iter().map(|name| dirs.path(name));
+        std::process::Command::new(MILLRACE)
+            .args(["log", "decompress"])
+            .args(paths)
+            .output()
+            .unwrap()
+    };
+    let refusal = decompress(&["a"]);
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("/b has compressed"), "{refusal:?}");
+    assert!(decompress(&["a", "b"]).status.success());
 }
 
 #[test]
@@ -278,15 +343,48 @@ fn compression_frees_a_full_disk_without_waiting_for_its_lag() {
 }
 
 #[test]
+fn small_segments_make_room_for_an_older_one_that_does_not_fit() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 768) else { return };
+    let dir = volume.path().join("data");
+    let broker = start(&dir, &[]);
+    let mut connection = broker.connect();
+    connection.create_topic(TOPIC, 1, &[(SETTING, "none"), ("segment.bytes", "100000000")]);
+    append(&broker, 0..500);
+    connection.set_configs(Resource::Topic(TOPIC), &[("segment.bytes", None)]);
+    append(&broker, 500..600);
+
+    // The shutdown frees the preallocated blocks.
+    assert!(broker.stop());
+    let broker = start(&dir, &[]);
+    occupy(&volume, "ballast", 3 << 20);
+    broker.connect().set_configs(Resource::Topic(TOPIC), &[(SETTING, None)]);
+
+    assert_eq!(await_compressed(&dir).len(), 4);
+    broker.wait_for_log("cannot compress segment 00000000000000000000.log");
+}
+
+#[test]
+fn a_flood_is_compressed_before_its_lag_is_over() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 128) else { return };
+    let dir = volume.path().join("data");
+    let broker = start(&dir, &[]);
+    broker.connect().create_topic(TOPIC, 1, &[("millrace.segment.compression.lag.ms", "3600000")]);
+
+    append(&broker, 0..300);
+    wait_until("a segment is compressed", || !files(&dir, ".zstd.log").is_empty());
+}
+
+#[test]
 fn retention_by_disk_deletes_nothing_that_fits_once_it_is_compressed() {
     let Some(volume) = Volume::create(Filesystem::Ext4, 128) else { return };
     let broker = start(&volume.path().join("data"), &[]);
     let mut connection = broker.connect();
-    connection.create_topic(TOPIC, 1, &[("millrace.segment.compression.lag.ms", "3600000")]);
+    connection.set_configs(Resource::AllBrokers, &[(SETTING, Some("none"))]);
+    connection.create_topic(TOPIC, 1, &[]);
     append(&broker, 0..700);
 
-    connection
-        .set_configs(Resource::AllBrokers, &[("millrace.retention.disk.percent", Some("50"))]);
+    let changes = [(SETTING, None), ("millrace.retention.disk.percent", Some("50"))];
+    connection.set_configs(Resource::AllBrokers, &changes);
     wait_until("the disk is below its limit", || {
         let usage = millrace_uring::sys::fs_info_at(volume.path()).unwrap();
         usage.bytes_free > usage.bytes_total / 2

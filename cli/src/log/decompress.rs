@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use indicatif::HumanBytes;
+use millrace_blocks::marker::dependent_dirs;
 use millrace_engine::partition_metadata::{
     CLEAN_SHUTDOWN_FILE, COMPRESSED_VERSION, META_PROPERTIES_FILE, read_meta_properties,
     write_meta_properties,
@@ -68,6 +69,8 @@ impl Decompress {
         }
         let mut log_dirs = paths.into_iter().map(LogDir::open).collect::<Result<Vec<_>, _>>()?;
 
+        check_none_omitted(&log_dirs)?;
+
         // Kafka starts as soon as the metadata directory is reset, so that one comes last.
         log_dirs.sort_by_key(LogDir::has_metadata);
         if !log_dirs.iter().any(LogDir::has_metadata) {
@@ -101,7 +104,8 @@ impl Decompress {
         }
         output::warn(
             "this version compresses the segments again when it starts, unless \
-             millrace.segment.compression is off for their topics and the broker",
+             millrace.segment.compression is off for their topics and the broker; compressed \
+             uploads in an object store stay unreadable for earlier versions",
         );
         Ok(())
     }
@@ -173,6 +177,27 @@ impl LogDir {
         replace::properties(&self.path, content)
             .map_err(|error| failed(&self.path.join(META_PROPERTIES_FILE), &error))
     }
+}
+
+/// Refuses to let Kafka start while another directory of the node is still marked. Kafka would take
+/// that one for a failed disk, and create empty logs for its partitions.
+fn check_none_omitted(log_dirs: &[LogDir]) -> Result<(), CliError> {
+    for log_dir in log_dirs {
+        let path = log_dir.path.join(META_PROPERTIES_FILE);
+        let content = fs::read(&path).map_err(|error| failed(&path, &error))?;
+
+        for other in dependent_dirs(&content) {
+            // The properties have the directory's id, so a copy of it counts too.
+            if let Ok(properties @ Some(_)) = unmarked_properties(&other)
+                && log_dirs.iter().all(|given| given.properties != properties)
+            {
+                let problem =
+                    format!("{} has compressed segments of this node too", other.display());
+                return Err(CliError::usage(problem).hint("give all directories of the node"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns a directory's `meta.properties` with Kafka's version, unless it has that already.

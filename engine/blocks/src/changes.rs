@@ -5,12 +5,13 @@
 
 use std::path::{Path, PathBuf};
 
-use millrace_engine::segment::file_name;
+use millrace_engine::segment::{file_name, log_name};
 use millrace_io::task::{Io, Priority, Request};
 use millrace_io::{FileRef, IoError, IoErrorKind};
 
 use crate::CompressedName;
 use crate::file::StoredFile;
+use crate::listing::DUPLICATE_SUFFIX;
 use crate::name::{COMPRESSING_SUFFIX, RESTORING_SUFFIX};
 
 /// The pause before a directory is synced again, after descriptors have run out.
@@ -48,10 +49,55 @@ async fn sync_parent(io: &Io, path: &Path) -> Result<(), IoError> {
 }
 
 /// Removes a file whose replacement has just been named or found.
-pub(crate) async fn remove_replaced(io: &Io, path: PathBuf) -> Result<(), IoError> {
+async fn remove_replaced(io: &Io, path: PathBuf) -> Result<(), IoError> {
     sync_parent(io, &path).await?;
     io.remove(path.clone()).await?;
     sync_parent(io, &path).await
+}
+
+/// Removes an obsolete file of a listing. If it is renamed instead, this returns its new path.
+pub(crate) async fn remove_obsolete(
+    io: &Io,
+    path: PathBuf,
+    compared: Option<CompressedName>,
+) -> Result<Option<PathBuf>, IoError> {
+    let is_redundant = match compared {
+        Some(name) => {
+            agrees_with_log_file(io, &path.with_file_name(log_name(name.base)), name).await
+        }
+        None => Ok(true),
+    };
+    match is_redundant {
+        Ok(true) => return remove_replaced(io, path).await.map(|()| None),
+        Err(error) if error.kind == IoErrorKind::Exhausted => return Err(error),
+        Ok(false) | Err(_) => {}
+    }
+
+    let mut duplicate = path.clone();
+    duplicate.as_mut_os_string().push(DUPLICATE_SUFFIX);
+    sync_parent(io, &path).await?;
+    io.rename(path, duplicate.clone()).await?;
+    sync_parent(io, &duplicate).await?;
+    Ok(Some(duplicate))
+}
+
+async fn agrees_with_log_file(
+    io: &Io,
+    segment: &Path,
+    name: CompressedName,
+) -> Result<bool, IoError> {
+    let (original, length) = io.open(segment.to_owned()).await?;
+    let stored = StoredFile::open(io, segment, name).await?;
+
+    for entry in stored.table.entries().iter().filter(|entry| entry.original_position < length) {
+        let block = stored.load(io, *entry, Priority::Foreground).await?;
+        let bytes =
+            io.read(&original, entry.original_position, entry.header.original_bytes()).await?;
+        if bytes != block[entry.range_of(&(0..length))] {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Gives a synced temporary file the name `new`, and removes `old`.

@@ -34,6 +34,8 @@ pub enum Event {
         /// The segment's base offset.
         base: Offset,
     },
+    /// A segment had two different files, and the unused one now has this path.
+    SetAside(PathBuf),
     /// The disk has failed in the middle of a change, so the log must stop.
     Undecided {
         /// The partition's directory.

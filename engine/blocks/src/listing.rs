@@ -16,6 +16,19 @@ pub struct Hidden {
     pub obsolete: Vec<String>,
 }
 
+/// An obsolete file gets this suffix if it may hold the only intact copy of some records.
+pub const DUPLICATE_SUFFIX: &str = ".duplicate";
+
+impl Hidden {
+    /// Returns the compressed file that must begin with the `.log` file's bytes, if this obsolete
+    /// file is to be removed. A temporary file needs no comparison.
+    pub fn compared_for(&self, obsolete: &str) -> Option<CompressedName> {
+        let mut kept = self.compressed.iter().map(|(name, _)| *name);
+        CompressedName::parse(obsolete)
+            .or_else(|| kept.find(|name| log_name(name.base) == obsolete))
+    }
+}
+
 /// Translates a sorted listing.
 ///
 /// A crash can leave both forms of a segment. The `.log` file then counts, unless it is shorter,

@@ -37,6 +37,8 @@ const RETRY_MS: u64 = 5_000;
 const DAMAGE_RETRY_MS: u64 = 300_000;
 /// Compression has fallen behind if its backlog grows although it works for this long.
 const TREND_MS: u64 = 30_000;
+/// The segments that wait for their lag may take one of this many parts of the free space.
+const LAGGING_PARTS: u64 = 4;
 
 enum Outcome {
     Marked(usize, Result<bool, MarkError>),
@@ -245,6 +247,8 @@ impl Replicas {
         let mut ids = std::mem::take(&mut self.compressor.partitions);
         ids.retain(|id| self.partitions.get(*id).is_some_and(|found| found.uses_compression(cx)));
 
+        self.limit_lagging_bytes(cx, &ids);
+
         let mut candidates = Vec::new();
         let mut backlog_bytes = 0;
         let mut saved_bytes = 0;
@@ -281,6 +285,24 @@ impl Replicas {
         self.compressor.record_backlog(cx, backlog_bytes);
         cx.counters.segment_compression_saved_bytes.set(saved_bytes);
         candidates.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, candidate)| candidate)
+    }
+
+    /// Suspends the lag on the disks that a flood would fill before it is over.
+    fn limit_lagging_bytes(&mut self, cx: &Context, ids: &BTreeSet<PartitionId>) {
+        let mut lagging = vec![0; cx.setup.log_dirs.len()];
+        for partition in ids.iter().filter_map(|id| self.partitions.get(*id)) {
+            lagging[partition.log_dir] += partition.lagging_bytes(cx);
+        }
+
+        for id in ids {
+            if let Some(Partition { log, log_dir, uncompressed: Some(state), .. }) =
+                self.partitions.get_mut(*id)
+            {
+                let usage = log.disk_usage();
+                let bytes_max = usage.free_bytes / LAGGING_PARTS / u64::from(cx.setup.shards);
+                state.skips_lag = usage.total_bytes > 0 && lagging[*log_dir] > bytes_max;
+            }
+        }
     }
 
     pub(crate) fn on_compression_completion(
@@ -368,6 +390,9 @@ impl Replicas {
             Err(error @ CompressError::Io(cause))
                 if !matches!(cause.kind, IoErrorKind::Device | IoErrorKind::NotFound) =>
             {
+                if cause.kind == IoErrorKind::NoSpace {
+                    state.on_no_space(extent, &partition.log);
+                }
                 (error, state.on_failed(cx.now.mono.plus_ms(RETRY_MS)))
             }
             Err(error) => {
@@ -404,6 +429,12 @@ impl Replicas {
                     state.on_restored(base, cx.now.mono.plus_ms(RETRY_MS));
                 }
             }
+            Event::SetAside(path) => warn!(
+                target: target::STORAGE,
+                "{} differs from the other file of its segment, which is used instead; run \
+                 `millrace log verify` before you delete it",
+                path.display()
+            ),
             Event::Undecided { dir, error } => {
                 if let Some(partition) = self.touch_directory(&dir) {
                     partition.log.fail(format!("changing a compressed segment failed: {error}"));

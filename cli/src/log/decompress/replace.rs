@@ -1,12 +1,13 @@
 //! Replaces files in the broker's order: the new one is durable before the old one is removed.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, BufReader, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use millrace_blocks::compress::INCOMPRESSIBLE_FILE;
+use millrace_blocks::listing::DUPLICATE_SUFFIX;
 use millrace_blocks::{COMPRESSING_SUFFIX, CompressedName, RESTORING_SUFFIX};
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
 use millrace_engine::segment::{
@@ -14,7 +15,8 @@ use millrace_engine::segment::{
 };
 use tempfile::NamedTempFile;
 
-use crate::segments::{CompressedFile, CorruptBlocks, Listing};
+use crate::output;
+use crate::segments::{CompressedFile, CorruptBlocks, Listing, SegmentFile};
 
 /// Removes the files of compression that hold no segment.
 pub(super) fn remove_leftovers(partition: &Listing) -> io::Result<()> {
@@ -26,10 +28,33 @@ pub(super) fn remove_leftovers(partition: &Listing) -> io::Result<()> {
     let unused =
         names.filter(|name| name.ends_with(COMPRESSING_SUFFIX) || *name == INCOMPRESSIBLE_FILE);
     for name in unused.chain(&partition.hidden.obsolete) {
-        fs::remove_file(directory.join(name))?;
+        let compared = partition.hidden.compared_for(name);
+        if compared.is_none_or(|name| agrees_with_log_file(directory, name).unwrap_or(false)) {
+            fs::remove_file(directory.join(name))?;
+        } else {
+            let duplicate = directory.join(format!("{name}{DUPLICATE_SUFFIX}"));
+            fs::rename(directory.join(name), &duplicate)?;
+            output::warn(&format!(
+                "{} differs from the other file of its segment, which is used instead",
+                duplicate.display()
+            ));
+        }
         sync(directory)?;
     }
     Ok(())
+}
+
+/// Returns whether the two files of a segment have the same bytes, as far as both reach.
+fn agrees_with_log_file(directory: &Path, name: CompressedName) -> io::Result<bool> {
+    let original = BufReader::new(File::open(directory.join(log_name(name.base)))?);
+    let (decoded, _) = SegmentFile::open(&directory.join(name.to_string()))?;
+
+    for (expected, found) in original.bytes().zip(BufReader::new(decoded).bytes()) {
+        if expected? != found? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Replaces a compressed segment by its `.log` file, and returns its corrupt blocks. If it has

@@ -17,7 +17,8 @@ use crate::{CompressedName, listing};
 /// The result of a task. Each path is that of a segment's `.log` file.
 pub(super) enum Outcome<M> {
     Loaded(Load, Result<Bytes, IoError>),
-    Listed(Token, Result<Vec<DirEntry>, IoError>),
+    /// The paths here are those of the duplicates that were set aside.
+    Listed(Token, Result<Vec<DirEntry>, IoError>, Vec<PathBuf>),
     Opened(Token, PathBuf, CompressedName, Result<StoredFile, IoError>),
     OpenedOriginal(Token, PathBuf, Result<(FileRef, u64), IoError>),
     Replaced(PathBuf, Compressed, Result<(), ChangeError>),
@@ -32,7 +33,8 @@ impl<M: Send + 'static> SegmentFiles<M> {
             Outcome::Loaded(load, result) => {
                 self.readers.on_loaded(&load, result, &mut self.output);
             }
-            Outcome::Listed(token, result) => {
+            Outcome::Listed(token, result, duplicates) => {
+                self.events.extend(duplicates.into_iter().map(Event::SetAside));
                 self.end_lookup(token, Completion::Listed { token, result });
             }
             Outcome::Opened(token, segment, name, result) => {
@@ -95,17 +97,20 @@ impl<M: Send + 'static> SegmentFiles<M> {
 
         let dir = lookup.path.clone();
         self.catalog.remove_directory(&dir);
-        for (name, stored_bytes) in hidden.compressed {
+        for &(name, stored_bytes) in &hidden.compressed {
             self.catalog.insert(&dir, name, stored_bytes);
         }
 
         self.tasks.spawn(async move |io| {
-            for name in hidden.obsolete {
-                if let Err(error) = changes::remove_replaced(&io, dir.join(name)).await {
-                    return Outcome::Listed(token, Err(error));
+            let mut duplicates = Vec::new();
+            for name in &hidden.obsolete {
+                match changes::remove_obsolete(&io, dir.join(name), hidden.compared_for(name)).await
+                {
+                    Ok(duplicate) => duplicates.extend(duplicate),
+                    Err(error) => return Outcome::Listed(token, Err(error), duplicates),
                 }
             }
-            Outcome::Listed(token, result)
+            Outcome::Listed(token, result, duplicates)
         });
     }
 

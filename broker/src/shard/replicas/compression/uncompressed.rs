@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use millrace_engine::scrub::SegmentExtent;
-use millrace_engine::{Offset, SpaceLevel};
+use millrace_engine::{Log, Offset, SpaceLevel};
 use millrace_io::Mono;
 use millrace_replication::BrokerId;
 
@@ -23,6 +23,11 @@ pub(crate) struct Uncompressed {
     postponed: BTreeMap<Offset, Mono>,
     /// The end of the pause after an I/O error. It stays set until a segment is done.
     failed_until: Option<Mono>,
+    /// While the oldest segment does not fit the disk, those below this offset go first, from the
+    /// newest on. Logs roll ever smaller segments as their disk fills.
+    backward_from: Option<Offset>,
+    /// Whether the segments that wait for the lag take too much of the disk.
+    pub(super) skips_lag: bool,
 }
 
 impl Uncompressed {
@@ -30,6 +35,7 @@ impl Uncompressed {
     pub(super) fn on_done(&mut self, base: Offset, end: Offset) {
         self.postponed.remove(&base);
         self.failed_until = None;
+        self.backward_from = self.backward_from.map(|from| from.min(base));
         if base <= self.next {
             self.next = self.next.max(end);
         }
@@ -45,6 +51,31 @@ impl Uncompressed {
         if base < self.next {
             self.postponed.insert(base, retry_at);
         }
+    }
+
+    /// Turns to the other end of a log after a lack of space.
+    pub(super) fn on_no_space(&mut self, extent: SegmentExtent, log: &Log) {
+        let has_newer = self.backward_from.is_none() && log.is_sealed_at(extent.end);
+        self.backward_from = has_newer.then(|| log.high_watermark());
+    }
+
+    /// Returns the base offset of the newest segment that may free space for the oldest.
+    fn next_backward(
+        &mut self,
+        log: &Log,
+        is_compressed: impl Fn(Offset) -> bool,
+    ) -> Option<Offset> {
+        while let Some(from) = self.backward_from.take()
+            && let Some(extent) = log.extent_from(Offset(from.0 - 1))
+            && (self.next..from).contains(&extent.base)
+        {
+            if !is_compressed(extent.base) && log.settled_since_ms(extent).is_some() {
+                self.backward_from = Some(from);
+                return Some(extent.base);
+            }
+            self.backward_from = Some(extent.base);
+        }
+        None
     }
 
     /// Pauses after an I/O error. Returns whether it is the first of a series.
@@ -80,14 +111,17 @@ impl Partition {
             exists && *base < state.next && !is_compressed(*base)
         });
 
+        let backward = state.next_backward(log, is_compressed);
         let retries = state.postponed.iter().filter(|(_, until)| **until <= cx.now.mono);
-        retries.map(|(base, _)| *base).chain([state.next]).find_map(|offset| {
-            let extent = log.extent_from(offset)?;
-            let written_ms = log.settled_since_ms(extent)?;
-            // A time far in the future comes from a wrong clock, and must not hold up the log.
-            let is_old = cx.now.wall.0.abs_diff(written_ms) >= state.lag_ms;
-            (is_old || is_urgent).then_some((extent, written_ms))
-        })
+        backward.into_iter().chain(retries.map(|(base, _)| *base)).chain([state.next]).find_map(
+            |offset| {
+                let extent = log.extent_from(offset)?;
+                let written_ms = log.settled_since_ms(extent)?;
+                // A time far in the future comes from a wrong clock, and must not hold up the log.
+                let is_old = cx.now.wall.0.abs_diff(written_ms) >= state.lag_ms;
+                (is_old || is_urgent).then_some((extent, written_ms))
+            },
+        )
     }
 
     pub(super) fn is_compression_paused(&self, now: Mono) -> bool {
@@ -96,7 +130,9 @@ impl Partition {
 
     /// Whether compression waits neither for the lag nor for idle time.
     pub(super) fn is_compression_urgent(&self, cx: &Context) -> bool {
-        self.log.disk_usage().is_scarce() || self.is_outside_isr(cx)
+        self.uncompressed.as_ref().is_some_and(|state| state.skips_lag)
+            || self.log.disk_usage().is_scarce()
+            || self.is_outside_isr(cx)
     }
 
     fn is_outside_isr(&self, cx: &Context) -> bool {
@@ -107,6 +143,15 @@ impl Partition {
     /// Returns the length of the closed segments that have not been tried yet.
     pub(super) fn backlog_bytes(&self) -> u64 {
         self.uncompressed.as_ref().map_or(0, |state| self.log.sealed_bytes_from(state.next))
+    }
+
+    /// Returns that length if even the oldest of those segments is within its lag.
+    pub(super) fn lagging_bytes(&self, cx: &Context) -> u64 {
+        let lag_ms = self.uncompressed.as_ref().map_or(0, |state| state.lag_ms);
+        let written_ms =
+            self.waiting_segments().next().and_then(|oldest| self.log.settled_since_ms(oldest));
+        let is_recent = written_ms.is_some_and(|ms| cx.now.wall.0.abs_diff(ms) < lag_ms);
+        if is_recent { self.backlog_bytes() } else { 0 }
     }
 
     /// Returns the untried segments that wait for nothing but the compressor.

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use millrace_engine::scrub::{Boundary, CRC_MISMATCH, Damage, Repair, Scrub, SegmentExtent};
-use millrace_engine::segment::log_name;
+use millrace_engine::segment::{SKIP_SUFFIX, file_name, log_name};
 use millrace_engine::{BatchIter, BatchView, Log, Offset};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Computed, FileRef, IoErrorKind, Mono, Op, OpenMode, Token, Work};
@@ -623,11 +623,13 @@ impl ScrubberMut<'_> {
         cx.counters.segments_corrupt.set(self.state.damaged.count());
         if is_new {
             let remedy = if job.sources.is_empty() {
-                "no other replica is in sync. Restore the file from a backup. To give up its \
-                 records, stop the broker and replace it with an empty file that ends in .skip \
-                 instead of .log"
+                format!(
+                    "no other replica is in sync. Restore the file from a backup. To give up its \
+                     records, stop the broker and replace it with an empty file {}",
+                    file_name(segment.base, SKIP_SUFFIX)
+                )
             } else {
-                "repairing it from another replica"
+                "repairing it from another replica".to_owned()
             };
             let offset = from.offset;
             let position = from.position;

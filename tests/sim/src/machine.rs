@@ -302,6 +302,11 @@ impl Machine {
         is_complete
     }
 
+    /// Returns whether a log is offline until the next restart.
+    pub(crate) fn has_failed_log(&self) -> bool {
+        self.shards.iter().flat_map(Shard::logs).any(|(_, _, log)| log.has_failed())
+    }
+
     /// Runs `compare_groups` on all shards.
     pub fn compare_all_groups(&mut self) {
         for id in 0..self.shard_count {

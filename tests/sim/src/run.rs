@@ -66,6 +66,8 @@ struct Run {
     is_inspecting: bool,
     /// Whether an operation of the current process has failed with EIO.
     has_io_error: bool,
+    /// Whether the power was lost on a full disk, which may then refuse the write-ahead log's replay.
+    may_fail_replay: bool,
     /// When the operator restarts the broker because of that.
     repair_at: Option<u64>,
     /// The step at which the machine crashes because a move or a compression is ending.
@@ -165,6 +167,7 @@ impl Run {
             steps: 0,
             is_inspecting: false,
             has_io_error: false,
+            may_fail_replay: false,
             repair_at: None,
             crash_step: None,
             compressed_count: 0,
@@ -553,6 +556,7 @@ impl Run {
                 self.machine.lose_power();
                 self.on_power_loss();
                 self.has_io_error = false;
+                self.may_fail_replay |= self.is_disk_full();
                 self.repair_at = None;
             }
             Event::Break(operation) => self.inject_io_error(operation),
@@ -761,7 +765,7 @@ impl Run {
 
         // A log that has hit an I/O error recovers only with a restart.
         self.observe_io_errors();
-        if self.has_io_error {
+        if self.has_io_error || self.may_fail_replay && self.machine.has_failed_log() {
             self.machine.kill();
             self.on_kill();
         }

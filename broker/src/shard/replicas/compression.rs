@@ -271,6 +271,11 @@ impl Replicas {
                 && let Some(state) = &mut partition.uncompressed
             {
                 state.postpone(extent, cx.now.mono.plus_ms(RETRY_MS));
+            } else if let Some(&Mark::Failed { until }) =
+                self.compressor.marks.get(&partition.log_dir)
+                && let Some(state) = &mut partition.uncompressed
+            {
+                state.on_failed(until);
             } else if is_marked && !partition.is_compression_paused(cx.now.mono) {
                 let rank = (!is_urgent, Some(id) <= self.compressor.previous);
                 candidates.push((rank, (id, extent, written_ms)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use millrace_engine::scrub::SegmentExtent;
-use millrace_engine::{Log, Offset, SpaceLevel};
+use millrace_engine::{Log, Offset};
 use millrace_io::Mono;
 use millrace_replication::BrokerId;
 
@@ -178,11 +178,9 @@ impl Partition {
         usage.is_scarce() || self.backlog_bytes() > usage.free_bytes / 1024
     }
 
-    /// Returns the space that compression should soon free, as long as producers can wait for it.
+    /// Returns the space that compression should soon free, by the usual ratio of text.
     pub(crate) fn imminent_saving(&self) -> u64 {
-        let is_imminent = self.waiting_segments().next().is_some()
-            && self.log.disk_usage().level == SpaceLevel::Ample;
-        if is_imminent { self.backlog_bytes() / 4 * 3 } else { 0 }
+        self.backlog_bytes() / 4 * 3
     }
 
     /// Estimates the disk space for more of the log's bytes. It is 0 while that is unknown.

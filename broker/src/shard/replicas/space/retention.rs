@@ -186,7 +186,8 @@ impl Rounds {
 
         let budget = Arc::clone(&cx.disk_budgets[dir]);
         let free_bytes = usage.free_bytes.saturating_add(survey.freeing_bytes);
-        self.room = Room::new(DiskUsage { free_bytes, ..usage }, budget.logs().bytes);
+        self.room = Room::new(DiskUsage { free_bytes, ..usage }, budget.logs().bytes)
+            .expecting(survey.saving_bytes, usage.headroom_bytes());
         self.shortened = survey.shortened;
 
         let wanted = self.limiter.limit(now, self.room, budget.written_bytes(), usage.level);

@@ -38,6 +38,14 @@ impl Room {
         room.spare().saturating_sub(room.tolerance() / 2)
     }
 
+    /// Takes what compression will save out of the excess, so that it is not deleted. Enough
+    /// excess remains to keep producers and compression itself working meanwhile.
+    pub(super) fn expecting(self, saving: u64, headroom: u64) -> Self {
+        let working_space = self.tolerance().max(4 * headroom);
+        let waived = saving.min(self.excess()).min(self.reserve.saturating_sub(working_space));
+        Self { stored: self.stored.saturating_sub(waived), ..self }
+    }
+
     pub(super) const fn excess(self) -> u64 {
         self.reserve.saturating_sub(self.capacity - self.stored)
     }
@@ -121,6 +129,16 @@ impl Limiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pending_compression_leaves_only_the_excess_that_frees_working_space() {
+        for (stored, saving, excess) in
+            [(900, 0, 150), (900, 100, 50), (900, 600, 0), (995, 600, 45)]
+        {
+            let room = Room { stored, capacity: 1000, reserve: 250, is_dedicated: true };
+            assert_eq!(room.expecting(saving, 5).excess(), excess, "{stored}, {saving}");
+        }
+    }
 
     /// Returns a function from the seconds and the stored, free and written bytes to the deletion.
     fn limiter(level: SpaceLevel) -> impl FnMut(u64, u64, u64, u64) -> u64 {

@@ -22,6 +22,8 @@ pub(crate) struct Survey {
     pub(super) shortened: BTreeMap<PartitionId, ShortenedLog>,
     /// The bytes that are already being deleted.
     pub(super) freeing_bytes: u64,
+    /// The bytes that compression is expected to free.
+    pub(super) saving_bytes: u64,
     /// Whether some logs are missing, because they are being opened or truncated.
     pub(super) is_partial: bool,
     /// Whether a replica is being copied again.
@@ -36,6 +38,7 @@ impl Survey {
         self.logs.extend(other.logs);
         self.shortened.extend(other.shortened);
         self.freeing_bytes += other.freeing_bytes;
+        self.saving_bytes += other.saving_bytes;
         self.is_partial |= other.is_partial;
         self.is_rebuilding |= other.is_rebuilding;
     }
@@ -63,17 +66,17 @@ impl Replicas {
                 survey.shortened.insert(partition.id, ShortenedLog::of(cx, partition));
             }
 
-            // What compression is about to save is not deleted.
-            let saving = if bytes > 0 { partition.imminent_saving() } else { 0 };
+            survey.saving_bytes += partition.imminent_saving();
+
             let Partition { id, log, .. } = partition;
-            let retained = sizes::retained_bytes(cx, log).saturating_sub(saving);
+            let retained = sizes::retained_bytes(cx, log);
             let config = &log.spec().config;
             survey.totals.count += u64::from(retained > 0);
             survey.totals.bytes += retained;
             if config.tier.is_some() && !config.is_copy_disabled {
                 survey.totals.tiered_bytes += retained;
             }
-            survey.freeing_bytes += sizes::as_compressed(cx, log, log.freeing_bytes()) + saving;
+            survey.freeing_bytes += sizes::as_compressed(cx, log, log.freeing_bytes());
             if bytes == 0 {
                 continue;
             }

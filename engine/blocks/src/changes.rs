@@ -75,7 +75,7 @@ pub(crate) async fn remove_obsolete(
 
     let mut duplicate = path.clone();
     duplicate.as_mut_os_string().push(DUPLICATE_SUFFIX);
-    sync_parent(io, &path).await?;
+    sync_parent(io, &duplicate).await?;
     io.rename(path, duplicate.clone()).await?;
     sync_parent(io, &duplicate).await?;
     Ok(Some(duplicate))

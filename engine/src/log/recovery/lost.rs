@@ -54,7 +54,9 @@ impl Recovery {
         let mut losses = self.previous.inventory.losses(&files, is_compacted, self.start_rule(log));
         losses.retain(|loss| {
             let is_marked = files.length(loss.base, LOST_SUFFIX).is_some();
-            is_marked || !self.is_torn_by_failed_sync(log, entries, loss.base..loss.end)
+            // Under the sync contracts, a segment is synced before the next one is created.
+            let was_synced = log.appender.contract() != Durability::PageCache;
+            is_marked || was_synced || !self.is_torn_by_failed_sync(entries, loss.base..loss.end)
         });
 
         // The markers come first, because an empty file alone may be the result of compaction.
@@ -78,12 +80,10 @@ impl Recovery {
     /// It can drop unsynced bytes but not the file, and the scan truncates the log at such a tear.
     pub(super) fn is_torn_by_failed_sync(
         &self,
-        log: &Log,
         entries: &[DirEntry],
         offsets: Range<Offset>,
     ) -> bool {
-        let is_unsynced = log.appender.contract() == Durability::PageCache
-            && offsets.end > self.evidence.plan().durable;
+        let is_unsynced = offsets.end > self.evidence.plan().durable;
         if !is_unsynced || !entries.iter().any(|entry| entry.name == SYNC_PENDING_FILE) {
             return false;
         }

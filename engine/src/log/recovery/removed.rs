@@ -89,7 +89,7 @@ impl Recovery {
         let Some(removed) = removed_tail(&self.opening, entries, is_compacted) else {
             return false;
         };
-        if self.is_torn_by_failed_sync(log, entries, removed.clone()) {
+        if self.is_torn_by_failed_sync(entries, removed.clone()) {
             return false;
         }
 

@@ -269,3 +269,9 @@ fn new_seeds_draw_many_shards_and_fixed_seeds_do_not() {
     assert!(SEEDS_FIXED.iter().all(|seed| Plan::of_seed(*seed).shards <= 3));
     assert!(Plan::of_transactions(TRANSACTION_SEED_FIXED).shards <= 3);
 }
+
+/// The fsync of a new segment's first batch fails under a sync contract, and leaves the file empty.
+#[test]
+fn a_segment_that_a_failed_fsync_has_emptied_leaves_no_gap() {
+    assert_eq!(run(Plan::of_power_losses(88_051_475)).violation, None);
+}

@@ -140,6 +140,8 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("millrace.producer.ids.max", "tests/broker/restart.rs"),
     ("millrace.scrub.bytes.per.second", "tests/broker/corrupt.rs"),
     ("millrace.scrub.interval.ms", "tests/broker/corrupt.rs"),
+    ("millrace.segment.compression", "tests/broker/compressed_segments.rs"),
+    ("millrace.segment.compression.lag.ms", "tests/broker/compressed_segments.rs"),
     ("millrace.telemetry.advertise", "tests/broker/telemetry.rs"),
     ("millrace.telemetry.series.max", "tests/broker/telemetry.rs"),
     ("min.insync.replicas", "of a cluster: tests/broker/cluster.rs"),

@@ -11,7 +11,8 @@ const CREATE: &str = "-c segment.bytes=1MiB -c millrace.segment.compression.lag.
 
 /// Returns the base offset and the size of each segment of partition 0, and whether it is compressed.
 fn segments(broker: &CliBroker, topic: &str) -> Vec<(u32, u32, bool)> {
-    let entries = broker.data.path().join(format!("{topic}-0")).read_dir().unwrap();
+    // The directory of a new topic may not exist yet.
+    let entries = broker.data.path().join(format!("{topic}-0")).read_dir().into_iter().flatten();
     let segments = entries.flatten().filter_map(|entry| {
         let name = entry.file_name().into_string().unwrap();
         let stem = name.strip_suffix(".log")?;

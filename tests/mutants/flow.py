@@ -6,7 +6,7 @@ NETWORK, FOLLOWING = "broker/src/shard/network", "broker/src/shard/replicas/foll
 
 MUTANTS = [
     Mutant("backlog-in-bytes", "only memory limits a leader's backlog", f"{NETWORK}/receiving.rs",
-           "may_receive &= client.window", "may_receive &= @ || client.window",
+           "may_receive &= has_credit", "may_receive &= @ || has_credit",
            test=("broker", "leader_stays_a_few_seconds")),
     Mutant("whole-frames", "a slow sender reserves its whole frame", f"{NETWORK}/receiving.rs",
            "if step_bytes < bytes", "if !@ && step_bytes < bytes", test=("broker", "slow_senders_reserve")),

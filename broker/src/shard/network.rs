@@ -11,6 +11,7 @@ mod certificates;
 pub(crate) mod channels;
 mod client;
 mod clients;
+mod credit;
 mod fetch_size;
 mod hot_shards;
 mod limiter;
@@ -46,6 +47,7 @@ pub(crate) use scheduler::{TURN_NS, request_work_ns};
 pub(crate) use shard_addresses::{ListenerView, led_here};
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_io::deadlines::Deadlines;
@@ -71,7 +73,7 @@ use crate::shard::network::scheduler::Scheduler;
 use crate::shard::network::screening::Screening;
 use crate::shard::network::token_logins::TokenLogin;
 use crate::shard::network::unsent::SharedResponse;
-use crate::shared::limits::InFlightLimit;
+use crate::shared::limits::ShardRequests;
 
 /// The most connections on one shard. `max.connections` sets a lower limit.
 const CLIENTS_MAX: u32 = 1 << 20;
@@ -102,8 +104,6 @@ enum Timer {
     HeldReplies,
     /// Requests that did not fit in a turn get the next one.
     Congestion,
-    /// The room for requests that the shard no longer needs is returned.
-    InFlightLoan,
     /// Connections that hold memory are checked for progress.
     StalledClients,
     /// A channel to another node reconnects or times out.
@@ -206,11 +206,7 @@ pub(crate) struct Network {
     shared_response: Option<SharedResponse>,
     /// Whether [`Timer::StalledClients`] is set.
     watches_for_stalls: bool,
-    /// The size of all requests that were received and have no response yet.
-    request_bytes: usize,
-    /// The limit of `request_bytes`. [`Timer::InFlightLoan`] is set while it is a borrower.
-    in_flight_limit: InFlightLimit,
-    loan_deadline: Option<Mono>,
+    request_bytes: ShardRequests,
     /// The connections in `clients` that are not admitted.
     screenings: BTreeMap<ConnectionId, Screening>,
     /// The connection limits and the placement of connections (shard 0 only).
@@ -254,9 +250,7 @@ impl Network {
             scheduler: Scheduler::default(),
             shared_response: None,
             watches_for_stalls: false,
-            request_bytes: 0,
-            in_flight_limit: InFlightLimit::new(setup.shared.memory.shard.in_flight, setup.shards),
-            loan_deadline: None,
+            request_bytes: ShardRequests::new(Arc::clone(&setup.shared.limits.requests)),
             screenings: BTreeMap::new(),
             acceptor: (cx.id == ShardId(0)).then(|| Acceptor::new(cx)),
             limiter_deadline: None,
@@ -339,7 +333,6 @@ impl Network {
             Timer::HeldReplies => self.release_held_replies(),
             // Every turn runs waiting requests.
             Timer::Congestion => {}
-            Timer::InFlightLoan => self.on_loan_due(cx),
             Timer::StalledClients => self.check_for_stalls(cx),
             Timer::Channel(channel) => self.on_channel_due(cx, channel),
             Timer::TlsShutdown(socket) => {

@@ -5,12 +5,14 @@ mod in_flight;
 mod incoming;
 mod share_sessions;
 
+use std::sync::Arc;
+
 use millrace_io::budget::Budget;
 use millrace_io::rate::RateLimiter;
 use millrace_net::quota::SharedRates;
 
 use self::compression::SharedCompression;
-pub(crate) use self::in_flight::{InFlightLimit, InFlightPool};
+pub(crate) use self::in_flight::{NodeRequests, ShardRequests};
 use self::incoming::IncomingReplicas;
 pub(crate) use self::share_sessions::{SessionStripes, ShareSessions};
 use crate::shared::clock::Clocks;
@@ -31,8 +33,8 @@ pub struct SharedLimits {
     pub(crate) session_slots: Budget,
     /// The share sessions that `SharedState::share_sessions` does not hold.
     pub(crate) share_sessions: SessionStripes,
-    /// The room for requests without a response that shards have borrowed.
-    pub(crate) in_flight: InFlightPool,
+    /// The requests without a response.
+    pub(crate) requests: Arc<NodeRequests>,
     /// What each client has recently used of its quotas.
     pub(crate) client_rates: SharedRates,
     /// The reads and writes of throttled compactions.
@@ -55,7 +57,7 @@ impl Default for SharedLimits {
             key_maps: Budget::new(0),
             session_slots: Budget::new(0),
             share_sessions: SessionStripes::default(),
-            in_flight: InFlightPool::default(),
+            requests: Arc::default(),
             client_rates: SharedRates::default(),
             compaction_rate: RateLimiter::with_burst(BURST_MS),
             move_rate: RateLimiter::with_burst(BURST_MS),

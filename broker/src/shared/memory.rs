@@ -54,8 +54,7 @@ pub struct Memory {
 /// The limits of one shard, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLimits {
-    /// Above this total of requests without a response, each client gets an equal share of it.
-    /// Several shards lend half of it to each other.
+    /// The part that the shard adds to the node's budget for requests without a response.
     pub in_flight: usize,
     /// The data that paused connections have already received.
     pub received: usize,

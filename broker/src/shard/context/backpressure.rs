@@ -9,33 +9,25 @@ use crate::shard::context::Context;
 
 /// A shard logs each resource at most once in this time, in ms.
 const LOG_INTERVAL_MS: u64 = 60_000;
-/// A disk counts as saturated for this long after a write had to wait for it, in ms.
-const SATURATED_MS: u64 = 5_000;
-/// A lower estimate of a disk's rate is raised to this, in bytes per second.
-const DISK_RATE_MIN: u64 = 1 << 20;
 
 /// The recent shortages of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Backpressure {
     /// The earliest time at which each resource is logged again.
     next_lines: [Mono; Resource::ALL.len()],
-    disk_saturated_until: Mono,
-    disk_bytes_per_second: u64,
 }
 
 impl Context {
     /// Records that a write waits for a disk with this rate.
     pub(crate) fn on_disk_saturated(&mut self, bytes_per_second: u64) {
-        self.backpressure.disk_saturated_until = self.now.mono.plus_ms(SATURATED_MS);
-        self.backpressure.disk_bytes_per_second = bytes_per_second.max(DISK_RATE_MIN);
+        self.setup.shared.limits.requests.on_disk_saturated(self.now.mono, bytes_per_second);
         self.report_backpressure(Resource::Disk);
     }
 
-    /// Returns the bytes per second of a disk for which this shard's writes are waiting.
+    /// Returns the bytes per second of a disk for which this node's writes are waiting.
     #[inline]
     pub(crate) fn saturated_disk_rate(&self) -> Option<u64> {
-        let is_saturated = self.now.mono < self.backpressure.disk_saturated_until;
-        is_saturated.then_some(self.backpressure.disk_bytes_per_second)
+        self.setup.shared.limits.requests.saturated_disk_rate(self.now.mono)
     }
 
     /// Records that a client was delayed or refused for lack of `resource`.

@@ -122,6 +122,7 @@ impl Acceptor {
         }
 
         cx.counters.connections_waiting.set(self.limiter.waiting() as u64);
+        cx.setup.shared.limits.requests.set_connections(self.limiter.count() as usize);
         // This node has about as many connections to the other nodes as they have to it.
         cx.setup.shared.descriptors.set_sockets(self.connections.len() + self.nodes);
     }

@@ -16,10 +16,11 @@ use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Channel;
 use millrace_wire::Uuid;
 
+use crate::shard::network::credit::Credit;
 use crate::shard::network::limiter::ConnectionId;
 use crate::shard::network::login::Login;
 use crate::shard::network::merge_pacing::MergePacing;
-use crate::shard::network::receiving::{RequestWindow, Sender};
+use crate::shard::network::receiving::Sender;
 use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::socket_buffers::SocketBuffers;
 use crate::shard::network::unsent::Unsent;
@@ -91,7 +92,7 @@ pub(crate) struct Client {
     /// Whether the peer has closed its end while Produce requests had yet to start.
     pub(super) is_at_eof: bool,
     pub(super) sender: Sender,
-    pub(super) window: RequestWindow,
+    pub(super) credit: Credit,
     pub(super) unsent: Unsent,
     /// The memory of the running request, if it lists many items.
     pub(super) decoded: Option<Box<Reservation>>,
@@ -155,7 +156,7 @@ impl Client {
             is_suspended: false,
             is_at_eof: false,
             sender: Sender::default(),
-            window: RequestWindow::default(),
+            credit: Credit::default(),
             unsent: Unsent::default(),
             decoded: None,
             socket_buffers: SocketBuffers::default(),
@@ -364,7 +365,7 @@ impl Client {
     #[inline]
     pub(crate) fn finish(&mut self, frame_bytes: usize) {
         self.bytes_in_flight -= frame_bytes;
-        self.window.on_completed(frame_bytes);
+        self.credit.on_completed(frame_bytes);
         self.ended = self.ended.wrapping_add(1);
         self.busy = match self.busy {
             Busy::Produce(count) if count > 1 => Busy::Produce(count - 1),

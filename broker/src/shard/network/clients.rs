@@ -141,7 +141,7 @@ impl Network {
         }
         if data.len() >= BURST_BYTES
             && let Some(client) = self.clients.get_mut(key)
-            && client.record_burst(cx, data.len())
+            && client.record_burst(cx)
         {
             self.watch_for_stalls(cx);
         }
@@ -225,7 +225,7 @@ impl Network {
             }
         }
         for frame in frames.drain(..) {
-            self.request_bytes += frame.len();
+            self.request_bytes.add(frame.len());
             client.enqueue(cx.now.mono, frame);
         }
 
@@ -299,7 +299,7 @@ impl Network {
     /// Releases a completed request's memory budget and lets the requests queued after it run.
     #[inline]
     pub(crate) fn finish_request(&mut self, key: Key, frame_bytes: usize) {
-        self.request_bytes -= frame_bytes;
+        self.request_bytes.remove(frame_bytes);
         if let Some(client) = self.clients.get_mut(key) {
             client.finish(frame_bytes);
             if client.has_unstarted() {
@@ -511,7 +511,7 @@ impl Network {
             None => cx.ops.push(Op::Close { socket }),
         }
 
-        self.request_bytes -= client.unstarted_bytes();
+        self.request_bytes.remove(client.unstarted_bytes());
         if let Busy::Exclusive(Some(request)) = client.busy {
             self.events.push_back(NetworkEvent::Abandoned(request));
         }

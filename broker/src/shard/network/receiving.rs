@@ -1,33 +1,23 @@
 //! Decides when a connection is read, which bounds the memory of requests.
 //!
-//! Three limits apply to clients, and none applies to nodes:
+//! Two limits apply to clients, and neither applies to nodes:
 //!
-//! - While a shard has too many request bytes without a response, a connection is read only while
-//!   it has at most an equal share of the limit. It never waits for another connection. A busy
-//!   shard first borrows room from the others (`shared/limits/in_flight.rs`).
-//! - In a cluster, a connection has no more in flight than it completes in about two seconds
-//!   (`receiving/window.rs`).
+//! - A connection is read only while its requests without a response are within its credit
+//!   (`credit.rs`).
 //! - A large frame is received only into reserved memory, which grows as the frame arrives unless
 //!   its sender is fast. The reservation ends when the records are written, so it never waits for
 //!   replication. A frame that follows a long poll stays in the socket until the poll ends.
-
-mod window;
 
 use millrace_io::Mono;
 use millrace_io::budget::{Budget, Reservation, Waiter};
 use millrace_io::slab::Key;
 use millrace_net::Connection;
 
-pub(super) use self::window::RequestWindow;
 use crate::metrics::backpressure::Resource;
 use crate::shard::context::Context;
-use crate::shard::network::{Network, NetworkMessage, Timer};
+use crate::shard::network::credit::{NEGLIGIBLE_BYTES, NodeLoad};
+use crate::shard::network::{Network, NetworkMessage};
 
-/// A connection whose outstanding requests are this small is always read, so that the broker
-/// notices when a client with a long poll disconnects.
-const NEGLIGIBLE_BYTES: usize = 4 << 10;
-/// The windows of connections apply while their shard has more request bytes than this in flight.
-const WINDOWS_FROM_BYTES: usize = 2 << 20;
 /// A sender that is not known to be fast shows its progress in pieces of this size.
 const PIECE_BYTES: usize = 4 << 10;
 /// A frame has arrived quickly if it took this time and [`FAST_NS_PER_BYTE`] at most.
@@ -39,8 +29,6 @@ const PIECE_CHECKS_MAX: u32 = 10;
 const FRAME_CHECKS_MAX: u32 = 600;
 /// A new connection that has waited for this long no longer gets a trial, in ms.
 const TRIAL_MS: u64 = 5_000;
-/// The interval at which a shard returns the borrowed room that it no longer needs, in ms.
-const LOAN_CHECK_MS: u64 = 100;
 
 /// How quickly a connection delivered its previous large frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -155,21 +143,17 @@ impl Network {
     /// after all completions.
     #[inline]
     pub(super) fn update_receiving(&mut self, cx: &mut Context, key: Key) {
-        let (limit, _) = in_flight_limit(cx, self.in_flight_limit.bytes());
-        let must_drain = self.request_bytes > limit && self.exceeds_share(cx, key);
-
         let Some(client) = self.clients.get_mut(key) else { return };
         let was_paused = client.connection.is_paused();
-        let mut may_receive =
-            !must_drain && client.throttled_until.is_none() && !client.is_saturated();
+        let mut may_receive = client.throttled_until.is_none() && !client.is_saturated();
 
-        if must_drain && !was_paused {
-            cx.counters.connections_paused.add(1);
-            cx.report_backpressure(in_flight_limit(cx, self.in_flight_limit.bytes()).1);
-        }
-
-        if self.request_bytes > WINDOWS_FROM_BYTES && cx.has_peers && !client.is_node {
-            may_receive &= client.window.admits(cx.now.mono, client.bytes_in_flight());
+        if client.bytes_in_flight() > NEGLIGIBLE_BYTES && !client.is_node {
+            let load = NodeLoad::of(cx, self.request_bytes.node_bytes());
+            let has_credit = client.credit.admits(cx.now.mono, client.bytes_in_flight(), load);
+            if !has_credit && !was_paused && load.exceeds_budget() {
+                report_pause(cx, load.resource);
+            }
+            may_receive &= has_credit;
         }
 
         // A reservation that has waited is used in any case, or it would be held in vain.
@@ -185,39 +169,11 @@ impl Network {
         }
     }
 
-    /// Borrows room for a shard that is above its limit. Returns whether it is still above, and the
-    /// connection is a client's with more than an equal share.
-    #[cold]
-    fn exceeds_share(&mut self, cx: &Context, key: Key) -> bool {
-        self.adjust_loan(cx);
-        let (limit, _) = in_flight_limit(cx, self.in_flight_limit.bytes());
-        let Some(client) = self.clients.get(key) else { return false };
-
-        // The share is in bytes, or producers with 1 MB batches would starve those with 16 KiB.
-        self.request_bytes > limit
-            && client.bytes_in_flight() > NEGLIGIBLE_BYTES.max(limit / self.clients.len())
-            && !client.is_node
-    }
-
-    fn adjust_loan(&mut self, cx: &Context) {
-        self.in_flight_limit.adjust(&cx.setup.shared.limits.in_flight, self.request_bytes);
-        if self.in_flight_limit.is_borrower() && self.loan_deadline.is_none() {
-            let deadline = Some(cx.now.mono.plus_ms(LOAN_CHECK_MS));
-            self.deadlines.reset(&mut self.loan_deadline, deadline, Timer::InFlightLoan);
-        }
-    }
-
-    pub(super) fn on_loan_due(&mut self, cx: &Context) {
-        self.loan_deadline = None;
-        self.adjust_loan(cx);
-    }
-
     fn set_receiving(&mut self, cx: &mut Context, key: Key, may_receive: bool) {
         let Some(client) = self.clients.get_mut(key) else { return };
         if may_receive {
-            if client.window.end_pause(cx.now.mono) {
-                cx.counters.connections_paused.add(1);
-                cx.report_backpressure(in_flight_limit(cx, self.in_flight_limit.bytes()).1);
+            if client.credit.end_pause(cx.now.mono) {
+                report_pause(cx, NodeLoad::of(cx, self.request_bytes.node_bytes()).resource);
             }
             client.drive(key, &mut self.active_tls, &mut cx.ops, |connection, ops| {
                 connection.resume(&cx.pool, ops);
@@ -243,11 +199,10 @@ impl Network {
             sender.reserve(cx, key, bytes, client.connection.bytes_to_continue().unwrap_or(bytes));
         }
         let reservation = sender.waiting.take_if(|waiting| waiting.is_granted());
-        client.record_burst(cx, reservation.as_ref().map_or(0, Reservation::bytes));
+        client.record_burst(cx);
         if reservation.is_none() && !client.is_node {
             if !was_waiting {
-                cx.counters.connections_paused.add(1);
-                cx.report_backpressure(Resource::RequestMemory);
+                report_pause(cx, Resource::RequestMemory);
             }
             return false;
         }
@@ -264,16 +219,11 @@ impl Network {
     }
 }
 
-/// Returns the shard's limit of request bytes without a response, and the resource that sets it.
-#[inline]
-fn in_flight_limit(cx: &Context, memory_bytes: usize) -> (usize, Resource) {
-    let Some(rate) = cx.saturated_disk_rate() else {
-        return (memory_bytes, Resource::InFlightRequests);
-    };
-
-    // One second of requests keeps the disk busy. More would only bring them closer to their timeouts.
-    let disk_bytes = usize::try_from(rate / u64::from(cx.setup.shards)).unwrap_or(usize::MAX);
-    (memory_bytes.min(disk_bytes), Resource::Disk)
+/// Counts and logs that a connection is not read for lack of `resource`.
+#[cold]
+fn report_pause(cx: &mut Context, resource: Resource) {
+    cx.counters.connections_paused.add(1);
+    cx.report_backpressure(resource);
 }
 
 /// Notifies the connections, on any shard, that were granted the memory which this turn released.

@@ -2,9 +2,9 @@
 //!
 //! Only connections that move much data are counted, and only while they do.
 //!
-//! - The kernel sizes the receive buffers. A connection's *demand* is what it delivers in a second,
-//!   which would collect in its buffer if it were paused. While the total exceeds the budget, the
-//!   buffers are limited in proportion to it.
+//! - The kernel sizes the receive buffers. A connection's *demand* is one second at the rate of its
+//!   credit, which would collect in its buffer if it were paused. While the total exceeds the budget,
+//!   the buffers are limited in proportion to it.
 //! - The kernel also sizes the send buffers, but little data may wait in them for the peer's window.
 //!   A connection with large responses gets an eighth of what is left of the budget for that.
 
@@ -40,8 +40,8 @@ pub(super) struct SocketBuffers {
 
 #[derive(Debug, Default)]
 struct ReceiveBuffer {
-    /// The bytes that have arrived in bursts since the previous check.
-    recent_bytes: usize,
+    /// Whether a burst has arrived since the previous check.
+    has_burst: bool,
     /// The demand and the part of it that is granted, beyond the minimum. Both are set while the
     /// connection is busy.
     demand: Option<Reservation>,
@@ -51,14 +51,13 @@ struct ReceiveBuffer {
 }
 
 impl ReceiveBuffer {
-    /// Replaces the demand with the recent bytes. A paused connection cannot show a lower one.
-    fn measure(&mut self, memory: &Memory, is_paused: bool) {
-        let recent_bytes = std::mem::take(&mut self.recent_bytes);
+    /// Replaces the demand with the connection's rate. A paused connection cannot show a lower one.
+    fn measure(&mut self, memory: &Memory, bytes_per_second: usize, is_paused: bool) {
         let earlier_bytes = self.demand.take().map_or(0, |demand| demand.bytes());
         self.granted = None;
 
-        if recent_bytes > 0 || is_paused {
-            let bytes = recent_bytes.saturating_sub(RECEIVE_BYTES_MIN).min(demand_max(memory));
+        if std::mem::take(&mut self.has_burst) || is_paused {
+            let bytes = bytes_per_second.saturating_sub(RECEIVE_BYTES_MIN).min(demand_max(memory));
             let bytes = if is_paused { bytes.max(earlier_bytes) } else { bytes };
             self.demand = Some(memory.socket_demand.charge(bytes));
         }
@@ -98,10 +97,10 @@ impl Client {
     /// Records a delivery that may make the kernel enlarge the receive buffer. Returns whether the
     /// connection has become busy, and so needs [`Network::check_socket_buffers`].
     #[inline]
-    pub(super) fn record_burst(&mut self, cx: &mut Context, bytes: usize) -> bool {
+    pub(super) fn record_burst(&mut self, cx: &mut Context) -> bool {
         let memory = &cx.setup.shared.memory;
         let receive = &mut self.socket_buffers.receive;
-        receive.recent_bytes += bytes;
+        receive.has_burst = true;
         if receive.demand.is_some() || self.is_node || memory.autotuned_receive_bytes.is_none() {
             return false;
         }
@@ -169,7 +168,8 @@ impl Network {
             }
             let receive = &mut client.socket_buffers.receive;
             if receive.demand.is_some() {
-                receive.measure(&cx.setup.shared.memory, client.connection.is_paused());
+                let rate = client.credit.bytes_per_second(cx.now.mono);
+                receive.measure(&cx.setup.shared.memory, rate, client.connection.is_paused());
             }
         }
 
@@ -205,8 +205,8 @@ mod tests {
     /// Runs one check, after the first `busy` connections have each delivered 10 MiB.
     fn check(memory: &Memory, buffers: &mut [ReceiveBuffer], busy: usize) -> Vec<SocketLimit> {
         for (index, buffer) in buffers.iter_mut().enumerate() {
-            buffer.recent_bytes = if index < busy { 10 * MIB } else { 0 };
-            buffer.measure(memory, false);
+            buffer.has_burst = index < busy;
+            buffer.measure(memory, 10 * MIB, false);
         }
         buffers.iter_mut().filter_map(|buffer| buffer.resize(memory)).collect()
     }

@@ -1,91 +1,93 @@
-//! Lends a shard room for requests without a response.
-//!
-//! Each of several shards keeps half of its part of the limit, and the other halves form a pool. A
-//! shard that exceeds its own half borrows from the pool, up to an equal share among the borrowers.
-//! One busy shard thus gets half of the node's limit, and if all are busy, each gets its part.
+//! Counts the node's requests without a response. Each connection's credit depends on that count
+//! (`shard/network/credit.rs`).
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// The state of the pool. It uses no lock, because shards borrow as they receive requests.
+use millrace_io::Mono;
+
+/// A shard adds its changes to the node's total in steps of this size, so that small requests do not
+/// write to shared memory.
+const STEP_BYTES: usize = 64 << 10;
+/// A disk counts as saturated for this long after a write had to wait for it, in ms.
+const SATURATED_MS: u64 = 5_000;
+/// A lower estimate of a disk's rate is raised to this, in bytes per second.
+const DISK_RATE_MIN: u64 = 1 << 20;
+
+/// What all shards know about the requests in flight.
 #[derive(Debug, Default)]
-pub(crate) struct InFlightPool {
-    lent_bytes: AtomicUsize,
-    borrowers: AtomicUsize,
+pub(crate) struct NodeRequests {
+    bytes: AtomicUsize,
+    connections: AtomicUsize,
+    disk_bytes_per_second: AtomicU64,
+    disk_saturated_until: AtomicU64,
 }
 
-/// One shard's limit of request bytes without a response.
+impl NodeRequests {
+    pub(crate) fn set_connections(&self, count: usize) {
+        self.connections.store(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn connections(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
+    }
+
+    /// Records that a write waits for a disk with this rate. Of several such disks, the latest counts.
+    pub(crate) fn on_disk_saturated(&self, now: Mono, bytes_per_second: u64) {
+        self.disk_bytes_per_second.store(bytes_per_second.max(DISK_RATE_MIN), Ordering::Relaxed);
+        self.disk_saturated_until.store(now.plus_ms(SATURATED_MS).0, Ordering::Release);
+    }
+
+    /// Returns the bytes per second of a disk for which writes are waiting.
+    #[inline]
+    pub(crate) fn saturated_disk_rate(&self, now: Mono) -> Option<u64> {
+        let is_saturated = now.0 < self.disk_saturated_until.load(Ordering::Acquire);
+        is_saturated.then(|| self.disk_bytes_per_second.load(Ordering::Relaxed))
+    }
+}
+
+/// The size of one shard's requests that were received and have no response yet.
 #[derive(Debug)]
-pub(crate) struct InFlightLimit {
+pub(crate) struct ShardRequests {
+    node: Arc<NodeRequests>,
     bytes: usize,
-    own_bytes: usize,
-    pool_bytes: usize,
-    /// The loan. It exceeds what the limit includes until the requests that use it complete.
-    borrowed_bytes: usize,
-    is_borrower: bool,
+    /// What the node's total includes. It is at most `bytes`, and less than two steps below.
+    published_bytes: usize,
 }
 
-impl InFlightLimit {
-    /// `part_bytes` is the node's limit divided by the number of `shards`.
-    pub(crate) fn new(part_bytes: usize, shards: u16) -> Self {
-        let pooled_bytes = if shards > 1 { part_bytes / 2 } else { 0 };
-        let own_bytes = part_bytes - pooled_bytes;
-        Self {
-            bytes: own_bytes,
-            own_bytes,
-            pool_bytes: pooled_bytes * usize::from(shards),
-            borrowed_bytes: 0,
-            is_borrower: false,
+impl ShardRequests {
+    pub(crate) const fn new(node: Arc<NodeRequests>) -> Self {
+        Self { node, bytes: 0, published_bytes: 0 }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        if self.bytes >= self.published_bytes + 2 * STEP_BYTES {
+            self.publish();
         }
     }
 
     #[inline]
-    pub(crate) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Whether [`Self::adjust`] must be called again later, so that the loan is returned.
-    pub(crate) const fn is_borrower(&self) -> bool {
-        self.is_borrower
-    }
-
-    /// Borrows or returns room, for a shard that has `used_bytes` in flight.
-    pub(crate) fn adjust(&mut self, pool: &InFlightPool, used_bytes: usize) {
-        let excess_bytes = used_bytes.saturating_sub(self.own_bytes);
-        let is_borrower = excess_bytes > 0 && self.pool_bytes > 0;
-        if is_borrower && !self.is_borrower {
-            pool.borrowers.fetch_add(1, Ordering::Relaxed);
-        } else if !is_borrower && self.is_borrower {
-            pool.borrowers.fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn remove(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        if self.bytes < self.published_bytes {
+            self.publish();
         }
-        self.is_borrower = is_borrower;
-
-        // Room for twice the current use keeps a growing load from borrowing for each request.
-        let share_bytes = self.pool_bytes / pool.borrowers.load(Ordering::Relaxed).max(1);
-        let wanted_bytes = if is_borrower { share_bytes.min(excess_bytes + used_bytes) } else { 0 };
-        if wanted_bytes > self.borrowed_bytes {
-            self.borrow(pool, wanted_bytes - self.borrowed_bytes);
-        } else {
-            let unused_bytes = self.borrowed_bytes.saturating_sub(wanted_bytes.max(excess_bytes));
-            self.repay(pool, unused_bytes);
-        }
-
-        self.bytes = self.own_bytes + self.borrowed_bytes.min(wanted_bytes);
     }
 
-    /// Borrows as much of `bytes` as the pool has.
-    fn borrow(&mut self, pool: &InFlightPool, bytes: usize) {
-        let granted = |lent_bytes: usize| bytes.min(self.pool_bytes.saturating_sub(lent_bytes));
-        let lend =
-            |lent_bytes| (lent_bytes < self.pool_bytes).then(|| lent_bytes + granted(lent_bytes));
-        let before = pool.lent_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lend);
-        self.borrowed_bytes += before.map_or(0, granted);
+    /// Returns the total of the node. It may lack up to two steps for each other shard.
+    #[inline]
+    pub(crate) fn node_bytes(&self) -> usize {
+        self.node.bytes.load(Ordering::Relaxed) - self.published_bytes + self.bytes
     }
 
-    fn repay(&mut self, pool: &InFlightPool, bytes: usize) {
-        if bytes > 0 {
-            self.borrowed_bytes -= bytes;
-            pool.lent_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        }
+    /// Publishes one step less than the count, which leaves a step of room in both directions.
+    fn publish(&mut self) {
+        let bytes = self.bytes.saturating_sub(STEP_BYTES);
+        // The addition wraps around if the count has fallen.
+        self.node.bytes.fetch_add(bytes.wrapping_sub(self.published_bytes), Ordering::Relaxed);
+        self.published_bytes = bytes;
     }
 }
 
@@ -93,48 +95,23 @@ impl InFlightLimit {
 mod tests {
     use super::*;
 
-    const PART: usize = 1_000;
+    #[test]
+    fn a_shard_sees_its_own_requests_exactly_and_those_of_others_within_two_steps() {
+        let node = Arc::new(NodeRequests::default());
+        let [mut busy, idle] = [(); 2].map(|()| ShardRequests::new(Arc::clone(&node)));
+        let check = |busy: &ShardRequests, expected: usize| {
+            assert_eq!(busy.node_bytes(), expected);
+            assert!(expected - idle.node_bytes() < 2 * STEP_BYTES);
+        };
 
-    /// Fills the shard's limit repeatedly, as saturating producers do.
-    fn saturate(limit: &mut InFlightLimit, pool: &InFlightPool) -> usize {
-        for _ in 0..10 {
-            limit.adjust(pool, limit.bytes() + 1);
+        for count in 1..=1_000 {
+            busy.add(7_000);
+            check(&busy, count * 7_000);
         }
-        limit.bytes()
-    }
-
-    #[test]
-    fn a_single_shard_has_the_whole_limit_and_never_borrows() {
-        let mut limit = InFlightLimit::new(PART, 1);
-        assert_eq!(saturate(&mut limit, &InFlightPool::default()), PART);
-        assert!(!limit.is_borrower());
-    }
-
-    #[test]
-    fn one_busy_shard_gets_the_pool_and_returns_it_when_its_requests_complete() {
-        let pool = InFlightPool::default();
-        let [mut first, mut second] = [(); 2].map(|()| InFlightLimit::new(PART, 64));
-        assert_eq!(saturate(&mut first, &pool), 32_500);
-
-        // The memory is lent again only after the first shard has drained.
-        assert_eq!(saturate(&mut second, &pool), 500);
-        first.adjust(&pool, 32_500);
-        assert_eq!((first.bytes(), saturate(&mut second, &pool)), (16_500, 500));
-        first.adjust(&pool, 16_500);
-        assert_eq!(saturate(&mut second, &pool), 16_500);
-
-        first.adjust(&pool, 0);
-        assert!(!first.is_borrower());
-        assert_eq!(saturate(&mut second, &pool), 32_500);
-    }
-
-    #[test]
-    fn shards_that_are_all_busy_get_their_parts() {
-        let pool = InFlightPool::default();
-        let mut limits = [(); 8].map(|()| InFlightLimit::new(PART, 8));
-        let mut round = || limits.each_mut().map(|limit| saturate(limit, &pool));
-
-        assert_eq!(round().iter().sum::<usize>(), 8 * PART);
-        assert!(round().iter().all(|bytes| bytes.abs_diff(PART) <= 8));
+        for count in (0..1_000).rev() {
+            busy.remove(7_000);
+            check(&busy, count * 7_000);
+        }
+        assert_eq!(idle.node_bytes(), 0);
     }
 }

@@ -263,11 +263,13 @@ impl Replicas {
     }
 
     /// Checks the invariants in debug builds. It visits every partition, so it must run rarely.
-    fn check_invariants(&self) {
+    fn check_invariants(&self, cx: &Context) {
         if cfg!(debug_assertions) {
             self.partitions.check_invariants();
             self.followers.check_invariants();
+            self.shared_fetchers.check_invariants();
             self.merges.check_invariants();
+            self.wals.check_invariants(cx);
         }
     }
 
@@ -291,7 +293,7 @@ impl Replicas {
 
     /// Starts replication and the periodic tasks, once the shard serves clients.
     pub(crate) fn start(&mut self, cx: &mut Context, network: &mut Network) {
-        self.check_invariants();
+        self.check_invariants(cx);
         self.count_replicas(cx);
         self.begin_following(cx, network);
 

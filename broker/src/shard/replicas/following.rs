@@ -15,15 +15,15 @@
 //! commits records nor admits a replica to the ISR, so they fetch while they still append.
 //!
 //! The other replicas of a shard use a connection that all shards share (`following/shared.rs`),
-//! unless the shard needs its own (`following/demand.rs`).
+//! unless the shard needs its own (`following/connection.rs`).
 
-mod blocked_host;
-mod demand;
+mod connection;
 mod exchange;
+mod fetcher;
 pub(super) mod shared;
 mod slow_disks;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millrace_engine::{
@@ -44,18 +44,17 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::BrokerId;
 use tracing::error;
 
-use self::demand::{Demand, OwnConnection};
 use self::exchange::{INTERRUPTION, Unusable};
+use self::fetcher::{Fetcher, Transport};
 use self::shared::{Call, SharedResponse};
-use self::slow_disks::{SlowDisks, has_several_disks};
+use self::slow_disks::has_several_disks;
 use crate::logging::target;
 use crate::shard::context::{Context, NodeCondition, OffsetSpec, PartitionId, Recipient};
-use crate::shard::network::{Channel, FetchSize, InFlightRequest, Network};
+use crate::shard::network::{Channel, InFlightRequest, Network};
 use crate::shard::replicas::integrity::rebuild::Mismatch;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::reports::Reports;
-use crate::shard::replicas::throttles::{ThrottledSides, Throttles};
 use crate::shard::replicas::truncation::{Divergence, Truncation};
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
@@ -106,45 +105,6 @@ impl FetcherId {
             Channel::Leader(self.leader)
         }
     }
-
-    /// Whether the fetcher may use the connection that all shards share.
-    fn may_share(self, cx: &Context) -> bool {
-        cx.setup.shards > 1 && !self.is_catching_up
-    }
-}
-
-/// The state of fetching some of a shard's partitions from one leader.
-#[derive(Debug, Default)]
-struct Fetcher {
-    partitions: BTreeMap<PartitionId, State>,
-    /// The partitions that the next fetch examines. All others are fetched from unchanged offsets.
-    active: Vec<PartitionId>,
-    /// The partitions that are being fetched. A response for another offset would leave a gap.
-    requested: BTreeMap<PartitionId, FetchPartition>,
-    /// The replicas outside the ISR that fetch once, because DeleteRecords waits for their new start.
-    trimmed: BTreeSet<PartitionId>,
-    /// The number of batches of the last response that are still being appended.
-    appending: usize,
-    is_requesting: bool,
-    /// A response that waits for those appends. Its request still counts as in flight.
-    early_response: Option<(InFlightRequest, Bytes)>,
-    /// When the latest fetch was sent.
-    requested_at: WallMs,
-    /// The request in flight omits a partition whose producers wait for this broker.
-    is_outdated: bool,
-    /// The backoff after a partition error. It grows up to `replica.fetch.backoff.ms`.
-    backoff_ms: u64,
-    wake_at: Option<Mono>,
-    /// When the fetcher ends, if it has no partitions.
-    ends_at: Option<Mono>,
-    /// The session on the fetcher's own connection.
-    session: ClientSession,
-    /// Whether the shared fetcher has this one's positions. It then waits for each next request.
-    is_sharing: bool,
-    /// When the shared fetcher must have responded, on a node with several log directories.
-    shared_due_at: Mono,
-    demand: Demand,
-    slow_disks: SlowDisks,
 }
 
 /// The active partitions of a fetcher that its next fetch omits.
@@ -165,8 +125,6 @@ pub(crate) struct Followers {
     requests: Slab<FetcherId>,
     /// The number of appends in flight of each response for which its fetcher no longer waits.
     slow_responses: BTreeMap<Key, usize>,
-    /// The leaders whose shared fetcher has yet to respond to an abandoned request.
-    abandoned: BTreeSet<BrokerId>,
     /// An empty vector, kept for decoding responses.
     spare: Vec<ReplicaData>,
 }
@@ -178,7 +136,6 @@ impl Followers {
             by_partition: BTreeMap::new(),
             requests: Slab::new(REQUESTS_MAX),
             slow_responses: BTreeMap::new(),
-            abandoned: BTreeSet::new(),
             spare: Vec::new(),
         }
     }
@@ -190,7 +147,7 @@ impl Followers {
             for id in fetcher.partitions.keys() {
                 debug_assert_eq!(self.by_partition.get(id), Some(from), "{id:?}");
             }
-            debug_assert!(fetcher.requested.keys().all(|id| fetcher.partitions.contains_key(id)));
+            fetcher.check_invariants();
         }
         debug_assert_eq!(followed, self.by_partition.len());
     }
@@ -236,7 +193,7 @@ impl Followers {
         let previous = self.by_partition.insert(id, from);
         debug_assert!(previous.is_none(), "{id:?} is already being followed");
 
-        let fetcher = self.fetchers.entry(from).or_default();
+        let fetcher = self.fetchers.entry(from).or_insert_with(|| Fetcher::new(cx, from));
         fetcher.partitions.insert(id, State::Fetching);
         fetcher.active.push(id);
         fetcher.backoff_ms = SOON_MS;
@@ -246,7 +203,7 @@ impl Followers {
         // A timer starts the fetch, because the same image may add thousands more partitions.
         let deadline = cx.now.mono.plus_ms(if fetcher.is_requesting { SOON_MS } else { 0 });
         deadlines.reset(&mut fetcher.wake_at, Some(deadline), Timer::Follow(from));
-        if !from.may_share(cx) {
+        if fetcher.connection.is_dedicated() {
             network.open_channel(cx, from.channel());
         }
     }
@@ -281,8 +238,10 @@ impl Followers {
         self.stop(id);
         self.assign(cx, network, deadlines, id, other);
 
-        if self.fetchers.get_mut(&from).is_some_and(|fetcher| fetcher.trimmed.remove(&id)) {
-            self.fetchers.entry(other).or_default().trimmed.insert(id);
+        if self.fetchers.get_mut(&from).is_some_and(|fetcher| fetcher.trimmed.remove(&id))
+            && let Some(fetcher) = self.fetchers.get_mut(&other)
+        {
+            fetcher.trimmed.insert(id);
         }
     }
 
@@ -332,6 +291,11 @@ impl Followers {
         from: FetcherId,
     ) {
         let Some(fetcher) = self.fetchers.get_mut(&from) else { return };
+        if fetcher.connection.awaits_shared_response() {
+            // That response calls this again.
+            return;
+        }
+
         let ends_at = *fetcher.ends_at.get_or_insert(cx.now.mono.plus_ms(UNUSED_MS));
         if ends_at > cx.now.mono {
             return deadlines.reset(&mut fetcher.wake_at, Some(ends_at), Timer::Follow(from));
@@ -350,13 +314,14 @@ impl Followers {
     ) {
         let Some(fetcher) = self.fetchers.get_mut(&from) else { return };
         fetcher.session = ClientSession::default();
-        if fetcher.is_sharing {
+        if fetcher.connection.is_sharing() {
             return;
         }
 
         fetcher.is_requesting = false;
         fetcher.early_response = None;
-        if fetcher.partitions.is_empty() && fetcher.appending == 0 {
+        let is_unused = fetcher.partitions.is_empty() && fetcher.appending == 0;
+        if is_unused && !fetcher.connection.awaits_shared_response() {
             self.fetchers.remove(&from);
             network.close_channel(cx, from.channel());
         }
@@ -389,31 +354,24 @@ impl Replicas {
         }
         if has_several_disks(cx) && !from.is_catching_up {
             self.followers.avoid_slow_disks(cx, &self.partitions, &mut self.deadlines, from);
-            if !self.followers.avoid_blocked_host(cx, network, &mut self.deadlines, from) {
-                return;
-            }
         }
 
         let Some(fetcher) = self.followers.fetchers.get_mut(&from) else { return };
+        if let Some(due_at) = fetcher.connection.shared_due_at() {
+            fetcher.avoid_blocked_host(cx, network, &mut self.deadlines, from, due_at);
+        }
         let may_overlap = from.is_catching_up && !fetcher.partitions.is_empty();
         let is_free = !fetcher.is_requesting && (fetcher.appending == 0 || may_overlap);
         if !is_free {
             return;
         }
 
-        let may_share = from.may_share(cx);
-        if may_share {
-            fetcher.update_own_connection(cx, network, from);
-        }
-        // The limits of the fetcher's own connection, if that is ready.
-        let size = network.peers().fetch_size(cx, from.channel());
-        if size.is_none() && !may_share {
-            // The channel calls this again when it is ready.
-            return;
-        }
+        // The channel calls this again when it is ready.
+        let Some(transport) = fetcher.choose_transport(cx, network, from) else { return };
 
         let is_healthy = cx.health.condition == NodeCondition::Healthy;
-        if size.is_some() || fetcher.partitions.is_empty() || !is_healthy {
+        let is_own = matches!(transport, Transport::Own(_));
+        if is_own || fetcher.partitions.is_empty() || !is_healthy {
             fetcher.leave_shared(cx, from);
         }
         if fetcher.partitions.is_empty() {
@@ -425,8 +383,10 @@ impl Replicas {
             return self.deadlines.reset(&mut fetcher.wake_at, Some(later), Timer::Follow(from));
         }
 
-        let is_full_fetch =
-            if size.is_some() { fetcher.session.needs_full_fetch() } else { !fetcher.is_sharing };
+        let is_full_fetch = match transport {
+            Transport::Own(_) => fetcher.session.needs_full_fetch(),
+            Transport::Shared => !fetcher.connection.is_sharing(),
+        };
         if is_full_fetch || self.reports.has_unwritable() {
             fetcher.active.extend(fetcher.partitions.keys());
         }
@@ -437,17 +397,17 @@ impl Replicas {
             fetcher.trimmed.retain(|id| {
                 fetcher.partitions.contains_key(id) && !fetcher.requested.contains_key(id)
             });
-        } else if may_share {
+        } else if !fetcher.connection.is_dedicated() {
             // The shared connection carries only fetches.
-            fetcher.demand.require_own(cx.now.mono);
+            fetcher.connection.require_own(cx.now.mono);
             network.open_channel(cx, from.channel());
             wake_at = earliest([wake_at, Some(cx.now.mono.plus_ms(RECHECK_MS))]);
         }
 
-        let has_requested = match size {
-            None => fetcher.fetch_shared(cx, &self.partitions, from, wake_at),
-            Some(_) if !seeking.is_empty() => seek(cx, network, from, &seeking),
-            Some(size) => {
+        let has_requested = match transport {
+            Transport::Shared => fetcher.fetch_shared(cx, &self.partitions, from, wake_at),
+            Transport::Own(_) if !seeking.is_empty() => seek(cx, network, from, &seeking),
+            Transport::Own(size) => {
                 if size.has_grown() {
                     fetcher.enlarge(cx, &self.partitions, &self.throttles, from, size);
                 }
@@ -458,8 +418,8 @@ impl Replicas {
         fetcher.is_outdated = false;
         if !has_requested {
             self.deadlines.reset(&mut fetcher.wake_at, wake_at, Timer::Follow(from));
-        } else if fetcher.is_sharing && has_several_disks(cx) {
-            fetcher.watch_host(cx, &mut self.deadlines, from);
+        } else if let Some(due_at) = fetcher.connection.shared_due_at() {
+            self.deadlines.reset(&mut fetcher.wake_at, Some(due_at), Timer::Follow(from));
         }
     }
 
@@ -547,7 +507,7 @@ impl Replicas {
         if let Some(fetcher) = self.followers.fetchers.get_mut(&from) {
             fetcher.wake_at = None;
             if std::mem::take(&mut fetcher.is_outdated) && fetcher.is_requesting {
-                if fetcher.is_sharing {
+                if fetcher.connection.is_sharing() {
                     shared::send(cx, from.leader, Call::Interrupt);
                 } else {
                     exchange::interrupt(cx, network, from.channel());
@@ -602,21 +562,20 @@ impl Replicas {
             return;
         }
         let from = FetcherId { leader: response.leader, is_catching_up: false };
-        if self.followers.abandoned.remove(&from.leader) {
-            shared::send(cx, from.leader, Call::Leave);
-            return self.follow(cx, network, from);
-        }
-
         let Some(fetcher) = self.followers.fetchers.get_mut(&from) else {
             debug_assert!(false, "{from:?} has ended without leaving the shared fetcher");
             return;
         };
+        if !fetcher.connection.on_shared_response(cx.now.mono) {
+            shared::send(cx, from.leader, Call::Leave);
+            return self.follow(cx, network, from);
+        }
 
-        debug_assert!(fetcher.is_sharing && fetcher.is_requesting && fetcher.appending == 0);
+        debug_assert!(fetcher.is_requesting && fetcher.appending == 0);
         fetcher.is_requesting = false;
         fetcher.requested_at = response.requested_at;
         if response.is_large {
-            fetcher.demand.require_own(cx.now.mono);
+            fetcher.connection.require_own(cx.now.mono);
         }
         self.apply_response(cx, network, from, response.partitions);
     }
@@ -647,9 +606,7 @@ impl Replicas {
         if is_refused {
             fetcher.backoff_ms = fetcher.backoff_ms.saturating_mul(2);
         }
-        if from.may_share(cx) {
-            fetcher.demand.on_response(cx.now.mono, bytes);
-        }
+        fetcher.connection.on_records(cx.now.mono, bytes);
         if fetcher.appending == 0 {
             self.followers.requests.remove(key);
         } else {
@@ -936,106 +893,6 @@ impl Replicas {
         {
             *state = State::Fetching;
             self.follow(cx, network, from);
-        }
-    }
-}
-
-impl Fetcher {
-    /// Raises the limits of the active partitions to what the link to a distant leader needs.
-    fn enlarge(
-        &mut self,
-        cx: &Context,
-        partitions: &Partitions,
-        throttles: &Throttles,
-        from: FetcherId,
-        size: FetchSize,
-    ) {
-        // The records that an in-sync replica lacks are cached, so an unused limit costs nothing.
-        let lagging_count = if from.is_catching_up { self.requested.len() } else { 1 };
-        for id in &self.active {
-            if let Some(position) = self.requested.get_mut(id)
-                && let Some(Partition { topic, replica: Some(replica), .. }) = partitions.get(*id)
-            {
-                let at_leader = ThrottledSides::of(&cx.image, topic, id.index, from.leader);
-                let size = size.limit_growth(throttles.burst_bytes(replica, at_leader));
-                position.partition_max_bytes = size.partition_bytes(lagging_count);
-            }
-        }
-    }
-
-    /// Sends a fetch and returns true on success. The fetch waits no longer than `until`, when
-    /// other partitions become due.
-    fn fetch(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        partitions: &Partitions,
-        channel: Channel,
-        size: FetchSize,
-        until: Option<Mono>,
-    ) -> bool {
-        if self.requested.is_empty() {
-            return false;
-        }
-
-        self.requested_at = cx.now.wall;
-        let changes = self.active.iter().map(|id| (id.topic, id.index, self.requested.get(id)));
-        let request = self.session.request(changes);
-        let is_sent = exchange::send_fetch(cx, network, channel, request, size, until);
-
-        self.retain_unsettled(partitions);
-        is_sent
-    }
-
-    /// Like [`Self::fetch`], on the shared connection.
-    fn fetch_shared(
-        &mut self,
-        cx: &mut Context,
-        partitions: &Partitions,
-        from: FetcherId,
-        until: Option<Mono>,
-    ) -> bool {
-        if self.requested.is_empty() {
-            self.leave_shared(cx, from);
-            return false;
-        }
-
-        let changes = self.active.iter().map(|id| (*id, self.requested.get(id).cloned())).collect();
-        shared::send(cx, from.leader, Call::Request { changes, until });
-        self.is_sharing = true;
-
-        self.retain_unsettled(partitions);
-        true
-    }
-
-    /// Keeps the partitions active that are paused, or that the throttle may pause.
-    #[inline]
-    fn retain_unsettled(&mut self, partitions: &Partitions) {
-        self.active.retain(|id| {
-            if self.requested.contains_key(id) {
-                partitions.get(*id).is_some_and(Partition::is_throttled)
-            } else {
-                self.partitions.contains_key(id)
-            }
-        });
-    }
-
-    #[inline]
-    fn leave_shared(&mut self, cx: &mut Context, from: FetcherId) {
-        if std::mem::take(&mut self.is_sharing) {
-            shared::send(cx, from.leader, Call::Leave);
-        }
-    }
-
-    /// Opens or closes the own connection of a fetcher that can do without one.
-    fn update_own_connection(&mut self, cx: &mut Context, network: &mut Network, from: FetcherId) {
-        match self.demand.decide(cx.now.mono) {
-            OwnConnection::Needed => network.open_channel(cx, from.channel()),
-            OwnConnection::Expired => {
-                network.close_channel(cx, from.channel());
-                self.session = ClientSession::default();
-            }
-            OwnConnection::Unneeded => {}
         }
     }
 }

@@ -790,7 +790,7 @@ impl Replicas {
 
     /// Runs a retention pass over all owned partitions.
     pub(super) fn enforce_retention(&mut self, cx: &mut Context) {
-        self.check_invariants();
+        self.check_invariants(cx);
         self.partitions.enforce_retention(cx);
         self.space.on_retention_begun();
 
@@ -826,7 +826,7 @@ impl Replicas {
 
     /// Starts closing all logs, [`LOGS_CLOSING_MAX`] at a time.
     pub(crate) fn close_logs(&mut self, cx: &mut Context) {
-        self.check_invariants();
+        self.check_invariants(cx);
         self.partitions.close_all(cx);
     }
 

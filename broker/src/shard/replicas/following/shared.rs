@@ -26,7 +26,7 @@ use millrace_net::messages::fetch::FetchPartition;
 use millrace_replication::BrokerId;
 
 use super::RECHECK_MS;
-use super::demand::SLOW_MS;
+use super::connection::SLOW_MS;
 use super::exchange::{self, INTERRUPTION, Unusable};
 use super::slow_disks::has_several_disks;
 use crate::shard::context::{Context, NodeCondition, PartitionId};
@@ -124,6 +124,13 @@ pub(crate) struct SharedFetchers {
 }
 
 impl SharedFetchers {
+    pub(in crate::shard::replicas) fn check_invariants(&self) {
+        for (leader, fetcher) in &self.fetchers {
+            debug_assert_eq!(*leader, fetcher.leader);
+            fetcher.check_invariants();
+        }
+    }
+
     /// Starts the fetchers that other shards have called before this one was serving.
     pub(super) fn begin(
         &mut self,
@@ -244,6 +251,20 @@ impl SharedFetcher {
             requested_at: WallMs(0),
             session: ClientSession::default(),
             wake_at: None,
+        }
+    }
+
+    fn check_invariants(&self) {
+        let is_active =
+            |shard| self.waiting.contains_key(shard) || self.applying.contains_key(shard);
+        debug_assert!(self.waiting.keys().all(|shard| !self.applying.contains_key(shard)));
+        debug_assert!(!self.suspended.keys().any(is_active), "a shard is in one state");
+        debug_assert!(self.positions.keys().map(|(_, shard)| shard).all(is_active), "{self:?}");
+
+        if self.in_flight.is_some() {
+            debug_assert!(self.applying.is_empty(), "the leader would repeat records");
+        } else {
+            debug_assert!(self.waiting.values().all(|waiting| waiting.changes.is_empty()));
         }
     }
 

@@ -9,7 +9,7 @@ use millrace_io::Mono;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Key;
 
-use super::demand::SLOW_MS;
+use super::connection::SLOW_MS;
 use super::{FetcherId, Followers};
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Timer;

@@ -8,6 +8,7 @@ use millrace_io::ShardId;
 
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::wal::messages::{FromOwner, LogInDir};
+use crate::shard::replicas::wal::owner_of_wal;
 
 /// The other shards' use of this shard's WALs.
 #[derive(Debug, Default)]
@@ -42,6 +43,18 @@ enum LogState {
 }
 
 impl RemoteLogs {
+    /// Checks that all entries are those of other shards, for the WALs of this one.
+    pub(super) fn check_invariants(&self, cx: &Context) {
+        let users = self.logs.iter().map(|(log, remote)| (log.dir, remote.shard));
+        for (dir, shard) in users.chain(self.counts.keys().copied()) {
+            debug_assert!(owner_of_wal(cx, dir) == cx.id && shard != cx.id, "{dir} of {shard:?}");
+        }
+
+        debug_assert!(self.preparing.iter().all(|user| self.counts.contains_key(user)));
+        debug_assert!(!self.closed.contains(&cx.id));
+        debug_assert!(self.unsynced.is_empty() || !self.closed.is_empty());
+    }
+
     pub(super) fn on_append(&mut self, shard: ShardId, log: LogInDir) {
         let remote = self.logs.entry(log).or_insert(RemoteLog { shard, state: LogState::Writing });
         if remote.state == LogState::Voiding {

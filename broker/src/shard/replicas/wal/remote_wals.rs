@@ -26,6 +26,18 @@ pub(super) struct RemoteWals {
 }
 
 impl RemoteWals {
+    /// Checks that all entries concern other shards' WALs, and that no voided log is being synced.
+    pub(super) fn check_invariants(&self, cx: &Context) {
+        let logs = self.voids_in_transit.keys().chain(self.syncing.keys());
+        for dir in logs.map(|log| &log.dir).chain(&self.preparing) {
+            debug_assert_ne!(owner_of_wal(cx, *dir), cx.id);
+        }
+
+        for (log, voids) in &self.voids_in_transit {
+            debug_assert!(*voids > 0 && !self.syncing.contains_key(log), "{log:?}");
+        }
+    }
+
     pub(super) fn void(&mut self, cx: &mut Context, log: LogInDir) {
         *self.voids_in_transit.entry(log).or_default() += 1;
         self.syncing.remove(&log);

@@ -10,7 +10,7 @@
 //!                           Synced ───────────────────▶ reuse the half
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_engine::Durability;
 use millrace_engine::wal::WalResponse;
@@ -22,7 +22,7 @@ use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::wal::messages::{Entry, FromOwner, LogInDir, ToOwner};
 use crate::shard::replicas::wal::remote_logs::RemoteLogs;
 use crate::shard::replicas::wal::remote_wals::RemoteWals;
-use crate::shard::replicas::wal::{Wals, is_wal_pending};
+use crate::shard::replicas::wal::{Wals, is_wal_pending, owner_of_wal};
 
 /// The state that only a node with several shards needs.
 #[derive(Debug, Default)]
@@ -49,6 +49,20 @@ impl Sharing {
 }
 
 impl Wals {
+    /// Checks that each WAL has one owner, and that the shard's view of the others is consistent.
+    pub(in crate::shard::replicas) fn check_invariants(&self, cx: &Context) {
+        debug_assert!(self.by_dir.keys().all(|dir| owner_of_wal(cx, *dir) == cx.id));
+        debug_assert!(self.outgrown.iter().all(|dir| self.by_dir.contains_key(dir)));
+
+        let logs: Vec<_> = self.users.values().flatten().collect();
+        debug_assert_eq!(BTreeSet::from_iter(&logs).len(), logs.len(), "a log uses one WAL");
+
+        if let Some(sharing) = &self.sharing {
+            sharing.remote_logs.check_invariants(cx);
+            sharing.remote_wals.check_invariants(cx);
+        }
+    }
+
     /// Exchanges the turn's messages with the other shards. Returns whether a log was touched.
     pub(super) fn end_shared_turn(
         &mut self,

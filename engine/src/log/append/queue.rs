@@ -180,9 +180,14 @@ impl Appender {
         let mut arena = recycle::share(arena);
         for mut queued in self.queue.drain(..count) {
             let resume_at = queued.stamped.resume_at();
-            chunks.push(arena.split_to(resume_at));
-            if queued.bytes.len() > resume_at {
+            // A follower's batch already has its header, so it needs one iovec instead of two.
+            if queued.bytes.starts_with(queued.stamped.as_slice()) {
+                arena.advance(resume_at);
+            } else {
+                chunks.push(arena.split_to(resume_at));
                 queued.bytes.advance(resume_at);
+            }
+            if !queued.bytes.is_empty() {
                 chunks.push(queued.bytes);
             }
             self.in_flight.push((queued.stamped.header, queued.undo));

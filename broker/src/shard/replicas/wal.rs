@@ -44,8 +44,11 @@ const WAL_BYTES_MIN: u64 = 64 << 20;
 const NEW_LOGS_MS_MAX: u64 = 3_000;
 /// The number of new logs for whose `partition.metadata` the change waits too.
 const IDENTIFIED_AT_ONCE: usize = 8;
-/// The pause between two of the others while clients write, whose fsyncs would wait for theirs.
-const IDENTIFY_PAUSE_MS: u64 = 20;
+/// While clients write, each of the others is followed by a pause of this multiple of its duration.
+/// Creating and syncing that file delays a group commit, and must not reach the 99th percentile.
+const IDENTIFY_PAUSE_FACTOR: u64 = 400;
+/// The longest such pause, after which the logs of an idle node follow each other without one.
+const IDENTIFY_PAUSE_NS_MAX: u64 = 5_000_000_000;
 
 /// The write-ahead logs that a shard owns, and its logs' use of all WALs.
 #[derive(Debug, Default)]
@@ -83,6 +86,8 @@ pub(super) struct Wals {
     unidentified: Vec<PartitionId>,
     /// The end of the pause before the next of them.
     identify_at: Option<Mono>,
+    /// When the one that is being written began.
+    identifying_since: Option<Mono>,
     /// Whether a group was committed since the previous one.
     has_committed: bool,
     /// Whether a metadata change waits for them, so that they do not pause.
@@ -556,11 +561,16 @@ impl Wals {
         };
 
         self.identify_at.take_if(|time| *time <= now || self.are_ids_awaited);
-        while self.identify_at.is_none() && self.unidentified.pop_if(&mut is_stored).is_some() {
-            // The writes pause while clients append, whose fsyncs would have to wait for them.
-            let pauses = std::mem::take(&mut self.has_committed) && !self.are_ids_awaited;
-            if pauses {
-                self.identify_at = Some(now.plus_ms(IDENTIFY_PAUSE_MS));
+        while self.identify_at.is_none() && !self.unidentified.is_empty() {
+            let since = *self.identifying_since.get_or_insert(now);
+            if self.unidentified.pop_if(&mut is_stored).is_none() {
+                break;
+            }
+
+            self.identifying_since = None;
+            if std::mem::take(&mut self.has_committed) && !self.are_ids_awaited {
+                let pause_ns = now.since(since) * IDENTIFY_PAUSE_FACTOR;
+                self.identify_at = Some(Mono(now.0 + pause_ns.min(IDENTIFY_PAUSE_NS_MAX)));
             }
         }
 

@@ -123,6 +123,24 @@ fn a_large_topic_is_created_before_its_ids_are_stored_but_deleted_only_afterward
 }
 
 #[test]
+fn the_ids_of_a_large_topic_are_stored_rarely_while_clients_write_and_quickly_afterwards() {
+    let mut machine = start(0);
+    slow_down(&mut machine);
+    create_topic(&mut machine, "t", LOGS);
+    assert_eq!(produce(&mut machine, "t", LAST), 0);
+
+    let before = files(&machine, "partition.metadata").len();
+    for index in 0..LOGS {
+        assert_eq!(produce(&mut machine, "t", index), 0);
+    }
+    let stored = files(&machine, "partition.metadata").len() - before;
+    assert!(stored <= 2, "{stored} files were synced among {LOGS} group commits");
+
+    run_for(&mut machine, 20_000);
+    assert_eq!(files(&machine, "partition.metadata").len(), LOGS as usize);
+}
+
+#[test]
 fn heavy_writes_cause_a_checkpoint_before_its_interval_ends() {
     let mut machine = start(0);
     create_topic(&mut machine, "t", 1);

@@ -4,6 +4,7 @@
 //! data.
 
 mod addresses;
+mod cpu_sampler;
 mod cpus;
 mod directories;
 mod failover;
@@ -254,6 +255,8 @@ impl Server {
         let bound = launch.bound.get().expect("shard 0 binds before the barrier").clone()?;
 
         watchdog::start(&bound.setup, &threads, &locks, &observations)
+            .map_err(ServerError::Watchdog)?;
+        cpu_sampler::start(&bound.setup, threads.monitors(), machine.cpus)
             .map_err(ServerError::Watchdog)?;
         Ok(Self { shards: threads, bound, _locks: locks, _cpus: cpus })
     }

@@ -8,6 +8,7 @@ pub mod limits;
 pub mod memory;
 pub(crate) mod replication_use;
 pub(crate) mod restrictions;
+pub mod saturation;
 pub mod shard_loads;
 pub mod wakeups;
 

@@ -12,6 +12,7 @@ pub(crate) struct RuntimeSettings {
     pub has_streams_protocol: bool,
     pub describe_partitions_max: i32,
     pub verifies_transactions: bool,
+    pub coalesce_ms_max: u64,
     pub share_sessions_max: usize,
     pub telemetry_advertise: Option<String>,
     pub telemetry_bytes_max: i32,
@@ -53,6 +54,7 @@ impl RuntimeSettings {
             has_streams_protocol: has_protocol("streams"),
             describe_partitions_max: view.int(setting!("max.request.partition.size.limit")),
             verifies_transactions: view.flag(setting!("transaction.partition.verification.enable")),
+            coalesce_ms_max: view.unsigned(setting!("millrace.coalesce.max.ms")),
             share_sessions_max: usize::try_from(
                 view.number(setting!("group.share.max.share.sessions")),
             )

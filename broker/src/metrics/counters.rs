@@ -284,6 +284,10 @@ counters! {
     Counter waiters_woken,
     /// Fetch responses whose records came from a copy of the latest append instead of the file.
     Counter fetches_from_memory,
+    /// Produced batches whose write a leader delayed, because it was short of CPU time.
+    Counter appends_coalesced,
+    /// Whole seconds during which the node was short of CPU time.
+    Counter cpu_saturated_seconds,
     /// Produced batches that a less busy shard validated for the connection's shard.
     Counter batches_delegated,
     /// Partitions that waiting Fetch requests and fetch sessions watch for changes.

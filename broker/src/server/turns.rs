@@ -42,6 +42,7 @@ impl ShardSlots {
         mut driver: Driver<MessageBatch>,
     ) -> Result<(), ServerError> {
         let id = driver.shard();
+        let limits = Arc::clone(&shard.setup().shared.limits);
         shard.set_disk_budgets(self.observations.budgets(shard.setup().log_dirs.len()));
         let observations = Arc::clone(&self.observations);
         *self.lock(id) = Some(ShardSlot { shard, observations, reported_version: 0 });
@@ -59,6 +60,7 @@ impl ShardSlots {
         let mut deadline = AT_ONCE;
 
         let finished = loop {
+            driver.set_oversubscribed(limits.cpu.is_oversubscribed());
             let now = driver.turn(&mut ops, deadline, &mut completions);
             turns_in_period += 1;
             // A shard that was nearly idle for a period returns free memory to the system.

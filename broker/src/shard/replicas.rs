@@ -5,6 +5,7 @@
 //! need. Its own methods are the sequences that involve many parts, such as a change of role.
 
 mod checkpoints;
+mod coalescing;
 mod compaction;
 mod compression;
 mod deferred;
@@ -80,6 +81,8 @@ enum Timer {
     /// The timer of the log in this partition slot.
     Log(u32),
     Merge(merging::MergeTimer),
+    /// The logs with delayed appends are written.
+    Coalescing,
     /// Retention is enforced.
     Retention,
     /// The latest measurements of the disks are evaluated.
@@ -191,6 +194,7 @@ pub(crate) struct Replicas {
     deferred: Option<Deferred>,
     image_changes: ImageChanges,
     merges: merging::Merges,
+    coalescing: coalescing::Coalescing,
     waiters: Waiters,
     /// The reads that some of the waiters of other shards have, by the waiter's key.
     standing_reads: BTreeMap<Key, StandingRead>,
@@ -227,6 +231,7 @@ impl Replicas {
             deferred: None,
             image_changes: ImageChanges::default(),
             merges: merging::Merges::new(cx),
+            coalescing: coalescing::Coalescing::default(),
             waiters: Waiters::default(),
             standing_reads: BTreeMap::new(),
             wals: Wals::new(cx),
@@ -393,6 +398,7 @@ impl Replicas {
         match timer {
             Timer::Log(slot) => self.on_log_due(cx, slot),
             Timer::Merge(timer) => self.on_merge_timer(cx, timer),
+            Timer::Coalescing => self.on_coalescing_due(),
             Timer::Retention => self.enforce_retention(cx),
             Timer::Space => self.on_space_due(cx, network),
             Timer::ProducerExpiry => {

@@ -16,6 +16,7 @@ pub(crate) use self::in_flight::{NodeRequests, ShardRequests};
 use self::incoming::IncomingReplicas;
 pub(crate) use self::share_sessions::{SessionStripes, ShareSessions};
 use crate::shared::clock::Clocks;
+use crate::shared::saturation::CpuSaturation;
 
 /// Moves and compactions may catch up on this much time, which they lose in I/O and late timers.
 const BURST_MS: u32 = 100;
@@ -25,6 +26,8 @@ const BURST_MS: u32 = 100;
 pub struct SharedLimits {
     /// The time by which limits on age are applied.
     pub(crate) clocks: Clocks,
+    /// Whether the node is short of CPU time.
+    pub cpu: CpuSaturation,
     /// The disk space that moves from other brokers still need.
     pub(crate) incoming: IncomingReplicas,
     /// The key maps of running compactions. The shards set its size as they read the settings.
@@ -53,6 +56,7 @@ impl Default for SharedLimits {
     fn default() -> Self {
         Self {
             clocks: Clocks::default(),
+            cpu: CpuSaturation::default(),
             incoming: IncomingReplicas::default(),
             key_maps: Budget::new(0),
             session_slots: Budget::new(0),

@@ -26,7 +26,6 @@ use crate::files::{bytes_of, handle};
 use crate::handoff::{HandoffSlot, InlineRunner, PendingWork};
 use crate::helpers::Helpers;
 use crate::mesh::{Envelope, MeshEnd};
-use crate::oversubscription::Oversubscription;
 use crate::read_buffers::ReadBuffers;
 use crate::store_pool::StorePool;
 use crate::waker::{Inbox, SocketEvent};
@@ -48,8 +47,8 @@ pub struct Driver<M> {
     light_targets: Vec<ShardId>,
     /// The pending work of the shard that this driver is running inline.
     work: PendingWork<M>,
-    /// This is set if there are more shards than CPUs.
-    oversubscription: Option<Oversubscription>,
+    /// See [`Self::set_oversubscribed`].
+    is_oversubscribed: bool,
     backend: ActiveBackend,
     alarm: Alarm,
     shared: Shared,
@@ -82,7 +81,6 @@ impl<M: Send> Driver<M> {
     pub(crate) fn new(
         mesh: MeshEnd<M>,
         handoffs: Arc<[HandoffSlot<M>]>,
-        oversubscription: Option<Oversubscription>,
         config: DriverConfig,
         counters: Arc<Counters>,
         helpers: Arc<Helpers>,
@@ -99,7 +97,7 @@ impl<M: Send> Driver<M> {
             inline_turn: None,
             light_targets: Vec::new(),
             work: PendingWork::new(),
-            oversubscription,
+            is_oversubscribed: false,
             backend,
             alarm,
             shared: Shared {
@@ -129,6 +127,17 @@ impl<M: Send> Driver<M> {
     /// Sets the threads that perform [`Op::Store`]. Without them, that operation panics.
     pub fn set_store(&mut self, store: StorePool) {
         self.store = Some(store);
+    }
+
+    /// Makes the shard yield the CPU between turns, for as long as more shards than CPUs have work.
+    ///
+    /// The scheduler lets a thread keep a CPU for milliseconds. A shard would spend that time on ever
+    /// smaller turns for its few clients while the other shards wait, or it would sleep and wake for
+    /// each response from another shard. A shard that yields after responding handles all the work
+    /// that accumulated meanwhile in one turn.
+    #[inline]
+    pub const fn set_oversubscribed(&mut self, is_oversubscribed: bool) {
+        self.is_oversubscribed = is_oversubscribed;
     }
 
     /// Returns `uring` or `epoll`.
@@ -210,9 +219,7 @@ impl<M: Send> Driver<M> {
             ActiveBackend::Uring(uring) => uring.begin(completions),
         }
 
-        let should_yield = self.oversubscription.as_mut().is_some_and(|oversubscription| {
-            oversubscription.is_busy(clock::mono(), || sys::process_cpu_ns(0).unwrap_or(0))
-        });
+        let should_yield = self.is_oversubscribed;
         // With many targets, a shard that is about to yield does this only after the yield.
         if !should_yield || self.light_targets.len() < GATHERING_SHARDS_MIN {
             if !self.light_targets.is_empty() {
@@ -286,7 +293,7 @@ impl<M: Send> Driver<M> {
     }
 
     /// Submits this shard's responses and yields the CPU to other shards (see
-    /// `oversubscription.rs`). Returns the deadline of the following wait.
+    /// [`Self::set_oversubscribed`]). Returns the deadline of the following wait.
     fn yield_to_shards(
         &mut self,
         deadline: Option<Mono>,

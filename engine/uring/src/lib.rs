@@ -40,7 +40,6 @@ mod lock;
 mod low_mark;
 mod mesh;
 mod monitor;
-mod oversubscription;
 mod parking;
 mod probe;
 mod read_buffers;

@@ -13,7 +13,6 @@ use crate::handoff::HandoffSlot;
 use crate::helpers::Helpers;
 use crate::mesh::MeshEnd;
 use crate::monitor::ShardMonitor;
-use crate::oversubscription::Oversubscription;
 use crate::probe::{ProbeReport, probe};
 use crate::read_buffers::ReadBuffers;
 use crate::waker::Inbox;
@@ -138,23 +137,13 @@ impl<M: Send> ShardResources<M> {
 
     /// Creates the driver for the calling thread, and pins the thread if that is configured.
     pub fn into_driver(self) -> io::Result<Driver<M>> {
-        // The affinity mask must be read before pinning narrows it.
-        let oversubscription = Oversubscription::of(self.config.shards, sys::allowed_cpus().len());
         let cpu = self.config.pin_cpus.get(usize::from(self.shard().0));
         if let Some(&cpu) = cpu {
             // The shard runs unpinned if the CPU is not permitted.
             let _ = sys::pin_thread(cpu);
         }
 
-        Driver::new(
-            self.mesh,
-            self.handoffs,
-            oversubscription,
-            self.config,
-            self.counters,
-            self.helpers,
-            self.pool,
-        )
+        Driver::new(self.mesh, self.handoffs, self.config, self.counters, self.helpers, self.pool)
     }
 }
 

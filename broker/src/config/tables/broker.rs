@@ -446,6 +446,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "What the controller does about uneven load, filling disks and lost brokers: off does nothing, report logs and counts the moves that it would make, and on makes them.";
     "millrace.broker.reconnect.grace.ms" Int Some("500"), AtLeast(0), ReadOnly, Used,
         "How long the controller waits for a broker whose connection closed before it fences the broker, in milliseconds; broker.session.timeout.ms is the upper bound.";
+    "millrace.coalesce.max.ms" Int Some("64"), AtLeast(0), ClusterWide, Used,
+        "The longest time for which a leader that is short of CPU time delays acks=all appends to write and replicate them together, in milliseconds; 0 disables this. The delay never exceeds the recent time of replication.";
     "millrace.discovery.ms" Int Some("250"), AtLeast(0), ReadOnly, Used,
         "How long a node with an empty disk and without --join listens for a cluster that knows its address before it creates a new one, in milliseconds; 0 disables the check.";
     "millrace.drained.nodes" List Some(""), Any, ClusterWide, Used,

@@ -606,7 +606,7 @@ impl Replicas {
         if is_refused {
             fetcher.backoff_ms = fetcher.backoff_ms.saturating_mul(2);
         }
-        fetcher.connection.on_records(cx.now.mono, bytes);
+        fetcher.on_records(cx, bytes);
         if fetcher.appending == 0 {
             self.followers.requests.remove(key);
         } else {

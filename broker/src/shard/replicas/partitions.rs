@@ -69,6 +69,8 @@ pub(crate) struct Partition {
     committed_searches: Vec<Ticket>,
     /// Whether the partition has work to do at the end of the turn.
     touched: bool,
+    /// The size of the queued batches whose write is delayed (`coalescing.rs`).
+    pub(super) delayed_bytes: usize,
     deadline: Option<Mono>,
     /// Until this time, the log may be newer than the shard's checkpoint.
     pub(super) unlisted_until: Mono,
@@ -426,6 +428,7 @@ impl Partitions {
             reads: Vec::new(),
             committed_searches: Vec::new(),
             touched: false,
+            delayed_bytes: 0,
             deadline: None,
             unlisted_until: Mono(0),
             readiness: Readiness::Opening,
@@ -625,7 +628,10 @@ impl Replicas {
             cx.respond(ticket, refuse(request, error));
             return None;
         };
-        self.partitions.touch(key.slot);
+        // A touch ends the delay of coalesced appends, so these two decide on it themselves.
+        if !matches!(request, OwnerRequest::Read(_) | OwnerRequest::Append { .. }) {
+            self.partitions.touch(key.slot);
+        }
         let partition = self.partitions.slab.get_mut(key)?;
 
         let availability = partition.availability();
@@ -712,8 +718,14 @@ impl Replicas {
         let rejections = &mut self.partitions.rejections;
         // `None` means that the response follows later.
         let response = match request {
-            OwnerRequest::Append { batch, acks, .. } => {
-                partition.append(cx.now, &batch, acks, ticket, rejections)
+            OwnerRequest::Append { batch, acks, client } => {
+                let response = partition.append(cx.now, &batch, acks, ticket, rejections);
+                if response.is_none() && acks == Acks::All && client.is_some() {
+                    self.schedule_write(cx, key.slot, batch.bytes.len());
+                } else {
+                    self.partitions.touch(key.slot);
+                }
+                response
             }
             OwnerRequest::Merge(request) => return self.merge(cx, id, ticket, &request),
             OwnerRequest::AppendInTransaction { batch, verified } => {

@@ -26,8 +26,8 @@ impl<M: Send> Driver<M> {
             }
 
             // An oversubscribed shard may have yielded without going to sleep.
-            let may_have_handed_off = self.oversubscription.is_some()
-                || self.mesh.wakers[index].waker.parking.is_asleep();
+            let may_have_handed_off =
+                self.is_oversubscribed || self.mesh.wakers[index].waker.parking.is_asleep();
             // The target is woken only if the inline turn was impossible or has left it work.
             if may_have_handed_off
                 && !self.inline_turn(shard)

@@ -153,7 +153,9 @@ fn serve(mut driver: Driver<Message>, test_shards: &Arc<[Mutex<TestShard>]>) {
 
     let mut completions = Vec::new();
     let mut deadline = Some(Mono(0));
-    loop {
+    for turn in 0_u64.. {
+        // Some early turns yield. All of them would take too long on a busy machine.
+        driver.set_oversubscribed(turn < 1_000 && turn % 8 < 2);
         let now = driver.turn(&mut ops, deadline, &mut completions);
         if completions.iter().any(|completion| matches!(completion, Completion::Stop)) {
             return;

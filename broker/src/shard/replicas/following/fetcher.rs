@@ -8,7 +8,7 @@ use millrace_io::{Mono, WallMs};
 use millrace_net::fetch_session::ClientSession;
 use millrace_net::messages::fetch::FetchPartition;
 
-use super::connection::{Choice, Connection, SLOW_MS};
+use super::connection::{Choice, Connection, KEPT_MS, NodeState, SLOW_MS};
 use super::shared::{self, Call};
 use super::slow_disks::{SlowDisks, has_several_disks};
 use super::{FetcherId, State, exchange};
@@ -93,7 +93,8 @@ impl Fetcher {
         from: FetcherId,
     ) -> Option<Transport> {
         let channel = from.channel();
-        match self.connection.choose(cx.now.mono) {
+        let is_dedicated = self.connection.is_dedicated();
+        match if is_dedicated { Choice::OnlyOwn } else { self.connection.choose(node_state(cx)) } {
             Choice::OnlyOwn => network.peers().fetch_size(cx, channel).map(Transport::Own),
             Choice::PreferOwn => {
                 network.open_channel(cx, channel);
@@ -106,6 +107,14 @@ impl Fetcher {
                 Some(Transport::Shared)
             }
             Choice::Shared => Some(Transport::Shared),
+        }
+    }
+
+    /// Records a response with this many bytes of records.
+    #[inline]
+    pub(super) fn on_records(&mut self, cx: &Context, bytes: usize) {
+        if bytes > 0 && !self.connection.is_dedicated() {
+            self.connection.on_records(node_state(cx), bytes);
         }
     }
 
@@ -232,5 +241,15 @@ impl Fetcher {
         if self.connection.leave_shared() {
             shared::send(cx, from.leader, Call::Leave);
         }
+    }
+}
+
+fn node_state(cx: &Context) -> NodeState {
+    NodeState {
+        now: cx.now.mono,
+        shards: cx.setup.shards.into(),
+        has_several_disks: has_several_disks(cx),
+        is_saturated: cx.setup.shared.limits.cpu.was_saturated_within(cx.now.mono, KEPT_MS),
+        partition_bytes_max: cx.setup.replicas.bytes_max.unsigned_abs() as usize,
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct SharedResponse {
     pub(super) leader: BrokerId,
     /// When the fetch was sent.
     pub(super) requested_at: WallMs,
-    /// Whether the whole response took more than half of its size limit.
+    /// Whether the whole response took more than half of the size limit.
     pub(super) is_large: bool,
     pub(super) partitions: Vec<ReplicaData>,
 }
@@ -94,7 +94,6 @@ impl Waiting {
 /// The fetch that is in flight.
 #[derive(Clone, Copy, Debug)]
 struct InFlightFetch {
-    response_bytes_max: usize,
     is_interrupted: bool,
 }
 
@@ -383,8 +382,7 @@ impl SharedFetcher {
 
         let until = self.waiting.values().filter_map(|waiting| waiting.until).min();
         if exchange::send_fetch(cx, network, channel, request, size, until) {
-            let response_bytes_max = size.response_bytes.unsigned_abs() as usize;
-            self.in_flight = Some(InFlightFetch { response_bytes_max, is_interrupted: false });
+            self.in_flight = Some(InFlightFetch { is_interrupted: false });
             self.requested_at = cx.now.wall;
         }
     }
@@ -412,8 +410,10 @@ impl SharedFetcher {
             }
         }
 
+        // The next limit counts, because that of a new connection grows with its first responses.
+        let size = network.peers().fetch_size(cx, self.channel());
         let is_large =
-            self.in_flight.is_some_and(|fetch| frame.len() > fetch.response_bytes_max / 2);
+            size.is_some_and(|size| frame.len() > size.response_bytes.unsigned_abs() as usize / 2);
         for (shard, part) in parts {
             self.respond(cx, shard, part, is_large);
         }

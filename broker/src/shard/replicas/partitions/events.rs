@@ -74,6 +74,7 @@ impl Replicas {
         while let Some(slot) = self.partitions.touched.pop() {
             let Some(partition) = self.partitions.slab.at_mut(slot) else { continue };
             partition.touched = false;
+            partition.delayed_bytes = 0;
             partition.log.end_turn(cx.now, &mut cx.ops);
             partition.log.take_events(&mut events);
 

@@ -1,0 +1,170 @@
+//! The thread that measures whether the node is short of CPU time. `shared/saturation.rs` decides.
+
+#![expect(clippy::disallowed_methods, reason = "this thread sleeps, and no shard waits for it")]
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, thread};
+
+use millrace_io::Mono;
+use millrace_uring::{ShardMonitor, sys};
+use tracing::info;
+
+use crate::logging::target;
+use crate::setup::Setup;
+use crate::shared::saturation::CpuSample;
+
+/// The interval between two samples. The kernel counts idle time in units of a tenth of it.
+const INTERVAL_MS: u64 = 100;
+/// The interval after one in which the shards have used less than one over [`QUIET_PARTS`] of a CPU.
+const QUIET_INTERVAL_MS: u64 = 500;
+const QUIET_PARTS: u64 = 20;
+/// A saturation ends after this time unless a sample confirms it.
+const CONFIRMED_MS: u64 = 1_000;
+/// A saturation is logged once it has lasted for [`LOGGED_FROM_MS`], at most once in this time.
+const LOG_INTERVAL_MS: u64 = 600_000;
+const LOGGED_FROM_MS: u64 = 5_000;
+/// The unit of `/proc/stat`, which is `USER_HZ`. Source: proc_stat(5).
+const TICK_NS: u64 = 10_000_000;
+
+/// The totals at one moment.
+struct Totals {
+    at: Mono,
+    process_ns: u64,
+    shards_ns: Vec<u64>,
+    cpus: Vec<usize>,
+    /// The idle time of `cpus`. It is not read on a quiet node.
+    idle_ns: Option<u64>,
+}
+
+impl Totals {
+    /// Returns `None` once a shard's thread has exited.
+    fn read(shards: &[ShardMonitor], reads_idle_time: bool) -> Option<Self> {
+        let cpus = sys::allowed_cpus();
+        let stat = if reads_idle_time { std::fs::read_to_string("/proc/stat").ok() } else { None };
+        Some(Self {
+            at: sys::mono(),
+            process_ns: sys::process_cpu_ns(0).unwrap_or(0),
+            shards_ns: shards.iter().map(ShardMonitor::cpu_ns).collect::<Option<_>>()?,
+            idle_ns: stat.and_then(|stat| idle_ns(&stat, &cpus)),
+            cpus,
+        })
+    }
+
+    fn since(&self, earlier: &Self, quota_cpus: usize) -> CpuSample {
+        let shards = self.shards_ns.iter().zip(&earlier.shards_ns);
+        let used_ns = shards.map(|(total, earlier)| total.saturating_sub(*earlier));
+        let idle_ns = match (self.idle_ns, earlier.idle_ns) {
+            (Some(total), Some(before)) if self.cpus == earlier.cpus => total.checked_sub(before),
+            _ => None,
+        };
+
+        // A sandbox may deny the affinity mask.
+        let usable_cpus =
+            if self.cpus.is_empty() { quota_cpus } else { quota_cpus.min(self.cpus.len()) };
+        CpuSample {
+            elapsed_ns: self.at.since(earlier.at),
+            shards: self.shards_ns.len() as u64,
+            allowed_cpus: self.cpus.len() as u64,
+            idle_ns,
+            usable_cpus: usable_cpus.max(1) as u64,
+            process_ns: self.process_ns.saturating_sub(earlier.process_ns),
+            shards_ns: used_ns.clone().sum(),
+            busiest_shard_ns: used_ns.max().unwrap_or(0),
+        }
+    }
+}
+
+/// Returns the total idle time of `cpus` from the content of `/proc/stat`. Returns `None` unless that
+/// has advancing times for all of them, which a container's emulated file may lack.
+fn idle_ns(stat: &str, cpus: &[usize]) -> Option<u64> {
+    let of_line = |line: &str| {
+        let (cpu, times) = line.strip_prefix("cpu")?.split_once(' ')?;
+        cpus.binary_search(&cpu.parse().ok()?).ok()?;
+        // The fourth and the fifth time are `idle` and `iowait`.
+        let ticks = times.split(' ').skip(3).take(2).map(|ticks| ticks.parse::<u64>().ok());
+        ticks.sum::<Option<u64>>()
+    };
+
+    let ticks: Vec<u64> = stat.lines().filter_map(of_line).collect();
+    let total: u64 = ticks.iter().sum();
+    (ticks.len() == cpus.len() && total > 0).then(|| total.wrapping_mul(TICK_NS))
+}
+
+/// Starts the thread, which ends with the shards. `quota_cpus` is the number of CPUs whose time the
+/// process may use.
+pub(super) fn start(
+    setup: &Arc<Setup>,
+    shards: Vec<ShardMonitor>,
+    quota_cpus: usize,
+) -> io::Result<()> {
+    let setup = Arc::clone(setup);
+    let run = move || run(&setup, &shards, quota_cpus);
+    thread::Builder::new().name("millrace-cpu".to_owned()).spawn(run).map(drop)
+}
+
+fn run(setup: &Setup, shards: &[ShardMonitor], quota_cpus: usize) {
+    let cpu = &setup.shared.limits.cpu;
+    let Some(mut previous) = Totals::read(shards, false) else { return };
+    let mut is_quiet = false;
+    let mut saturated_since = None;
+    let mut saturated_ns = 0;
+    let mut logs_from = Mono(0);
+
+    loop {
+        thread::sleep(Duration::from_millis(if is_quiet {
+            QUIET_INTERVAL_MS
+        } else {
+            INTERVAL_MS
+        }));
+        let Some(totals) = Totals::read(shards, !is_quiet) else { return };
+        let sample = totals.since(&previous, quota_cpus);
+        // The clock of `MILLRACE_CLOCK_FILE` may have stood still.
+        if sample.elapsed_ns < INTERVAL_MS * 1_000_000 / 2 {
+            continue;
+        }
+
+        let now = totals.at;
+        previous = totals;
+        is_quiet = sample.shards_ns < sample.elapsed_ns / QUIET_PARTS;
+
+        cpu.set_oversubscribed(sample.is_oversubscribed());
+        if !sample.is_saturated(saturated_since.is_some()) {
+            if saturated_since.take().is_some() {
+                cpu.set_saturated_until(now);
+            }
+            continue;
+        }
+
+        cpu.set_saturated_until(now.plus_ms(CONFIRMED_MS));
+        saturated_ns += sample.elapsed_ns;
+        // This thread is the only writer of that counter.
+        if let Some(counters) = setup.shared.shard_counters[0].get() {
+            counters.cpu_saturated_seconds.set(saturated_ns / 1_000_000_000);
+        }
+
+        let since: Mono = *saturated_since.get_or_insert(now);
+        if now >= since.plus_ms(LOGGED_FROM_MS) && now >= logs_from {
+            logs_from = now.plus_ms(LOG_INTERVAL_MS);
+            info!(
+                target: target::SERVER,
+                "the node is short of CPU time, so it may delay replicated appends to write them \
+                 together; see millrace.coalesce.max.ms"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_time_covers_exactly_the_allowed_cpus() {
+        let stat = "cpu  9 9 9 900 90 9\ncpu0 1 2 3 400 10 6\ncpu1 1 2 3 300 20 6\n\
+                    cpu10 1 2 3 200 60 6\nintr 1 2 3 4 5\n";
+        assert_eq!(idle_ns(stat, &[0, 10]), Some(670 * TICK_NS));
+        assert_eq!(idle_ns(stat, &[1, 2]), None);
+        assert_eq!(idle_ns("cpu0 0 0 0 0 0 0\n", &[0]), None, "gVisor reports only zeros");
+    }
+}

@@ -22,6 +22,8 @@ MUTANTS = [
     Mutant("uninterrupted-poll", "a further partition waits for a parked fetch", FOLLOWING,
            "is_outdated = fetcher.is_requesting;", "is_outdated = fetcher.is_requesting && !@;",
            test=("broker", "follower_ends_its_long_poll")),
+    Mutant("uncoalesced", "a saturated leader writes each append at once", "broker/src/shard/replicas/coalescing.rs",
+           "if !is_saturated ||", "if @ || !is_saturated ||", test=("sim", "within_their_counts")),
     Mutant("shared-catch-up", "in-sync partitions wait for a replica that catches up", FOLLOWING,
            "let is_catching_up = metadata", "let is_catching_up = !@ && metadata", ("--service",)),
     Mutant("shared-catch-up", "", FOLLOWING, "if is_catching_up != from", "if !@ && is_catching_up != from"),

@@ -39,6 +39,8 @@ mod terms;
 pub mod tier;
 mod watchdog;
 
+use std::collections::BTreeSet;
+
 use millrace_replication::Image;
 use millrace_world::{Next, Rng};
 
@@ -82,6 +84,8 @@ struct Cluster {
     overload: Option<Overload>,
     /// The connection whose responses a scripted client reads itself.
     scripted: Option<Socket>,
+    /// The connections of a measured load, which also reads its responses itself.
+    load_sockets: BTreeSet<Socket>,
     /// It changes the responses of a mirror's source.
     source_proxy: Option<boundaries::source::SourceProxy>,
     /// Whether a fault has moved a node's wall clock by an hour.
@@ -115,6 +119,7 @@ impl Cluster {
             share_group: None,
             overload: None,
             scripted: None,
+            load_sockets: BTreeSet::new(),
             source_proxy: None,
             has_clock_jump: false,
             rules: Rules::default(),

@@ -1,5 +1,10 @@
 //! A cluster without faults, on which a test measures the work that requests cause in the shards.
 
+mod load;
+
+use std::sync::Arc;
+
+use millrace_broker::memory::Memory;
 use millrace_broker::metrics::counters::Counters;
 use millrace_broker::setup::{OffsetFileIntervals, Setup};
 use millrace_broker::shard::Shard;
@@ -8,6 +13,7 @@ use millrace_net::Request;
 use millrace_replication::{Image, Principal};
 use millrace_world::DiskStall;
 
+pub use self::load::{Cost, Shape};
 use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario};
@@ -64,16 +70,21 @@ pub struct MeasuredCluster(Cluster);
 impl MeasuredCluster {
     /// Starts the nodes and waits until they serve clients.
     pub fn start(nodes: usize, measure: Measure) -> Self {
-        Self::of_seed(0, nodes, measure)
+        Self::of_seed(0, nodes, None, measure)
     }
 
     /// Starts nodes with 64 shards each, whose turns are not measured.
     pub fn start_large(nodes: usize) -> Self {
         let seed = (0..u64::MAX).find(|seed| many_shards(*seed) == Some(64));
-        Self::of_seed(seed.expect("some seeds have 64 shards"), nodes, |turn| turn())
+        Self::of_seed(seed.expect("some seeds have 64 shards"), nodes, None, |turn| turn())
     }
 
-    fn of_seed(seed: u64, nodes: usize, measure: Measure) -> Self {
+    /// Starts nodes with this many shards and the memory of a server, whose turns are not measured.
+    pub fn start_with_shards(nodes: usize, shards: u16) -> Self {
+        Self::of_seed(0, nodes, Some(shards), |turn| turn())
+    }
+
+    fn of_seed(seed: u64, nodes: usize, shards: Option<u16>, measure: Measure) -> Self {
         let control = if nodes == 1 { Control::First } else { Control::Configured };
         let terms = Parameters {
             control,
@@ -82,6 +93,12 @@ impl MeasuredCluster {
         let is_traced = false;
         let mut cluster = Self(Cluster::new(terms, is_traced));
         for node in &mut cluster.0.nodes {
+            if shards.is_some() {
+                *node = Node::with_shards(node.index, terms, node.index as u64, is_traced, shards);
+                node.adjust_setup = |setup| {
+                    setup.shared.memory = Arc::new(Memory::new(4 << 30, None, setup.shards));
+                };
+            }
             node.meter = Some(Meter { measure, has_planted_walk: false });
         }
 

@@ -326,6 +326,7 @@ impl Cluster {
     pub(super) fn on_socket_ready(&mut self, socket: Socket) -> Result<(), String> {
         // These clients read their sockets themselves.
         if self.scripted == Some(socket)
+            || self.load_sockets.contains(&socket)
             || self.overload.as_ref().is_some_and(|load| load.has(socket))
         {
             return Ok(());

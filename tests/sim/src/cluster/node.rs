@@ -100,12 +100,28 @@ pub(super) struct Node {
     completions: Vec<Completion<MessageBatch>>,
     ops: Vec<Op<MessageBatch>>,
     pub(super) turns: u64,
+    /// The numbers of message batches and of writes that its shards have submitted.
+    pub(super) message_batches: u64,
+    pub(super) writes: u64,
+    /// Whether it always counts as short of CPU time.
+    pub(super) is_cpu_saturated: bool,
     /// Measures each turn, in a run that is about costs.
     pub(super) meter: Option<Meter>,
 }
 
 impl Node {
     pub(super) fn new(index: usize, terms: Parameters, seed: u64, is_traced: bool) -> Self {
+        Self::with_shards(index, terms, seed, is_traced, crate::plan::many_shards(terms.seed))
+    }
+
+    /// Without `many_shards`, the node has one or two.
+    pub(super) fn with_shards(
+        index: usize,
+        terms: Parameters,
+        seed: u64,
+        is_traced: bool,
+        many_shards: Option<u16>,
+    ) -> Self {
         let mut rng = Rng::new(seed);
         let has_two_shards =
             rng.chance_per_mille(if terms.scenario == Scenario::Sickness { 700 } else { 250 });
@@ -113,7 +129,7 @@ impl Node {
         // Some nodes stay small, because the nodes of a cluster need not be equal.
         let may_be_large =
             index == 0 || seed.is_multiple_of(2) || terms.scenario == Scenario::Measured;
-        let shards = match crate::plan::many_shards(terms.seed) {
+        let shards = match many_shards {
             Some(shards) if may_be_large => shards,
             Some(_) | None => few_shards,
         };
@@ -163,6 +179,9 @@ impl Node {
             completions: Vec::new(),
             ops: Vec::new(),
             turns: 0,
+            message_batches: 0,
+            writes: 0,
+            is_cpu_saturated: false,
             meter: None,
         }
     }
@@ -539,6 +558,10 @@ impl Node {
             shard.set_disk_space(vec![Some(space); shard.setup().log_dirs.len()]);
         }
 
+        if self.is_cpu_saturated || self.terms.is_cpu_saturated(self.index, self.world.time()) {
+            shard.setup().shared.limits.cpu.set_saturated_until(now.mono.plus_ms(100));
+        }
+
         let mut turn = |shard: &mut Shard| shard.step(now, &mut self.completions, &mut self.ops);
         let records = crate::log_capture::capture(|| match self.meter {
             Some(meter) => meter.run(shard, turn),
@@ -552,6 +575,10 @@ impl Node {
             self.world.trace_mut().line(format_args!("{time} log: {record}"));
         }
         self.compression.observe(self.world.disk(), &mut self.ops)?;
+        for op in &self.ops {
+            self.message_batches += u64::from(matches!(op, Op::MessageBatch { .. }));
+            self.writes += u64::from(matches!(op, Op::Write { .. }));
+        }
         self.world.submit(id, &mut self.ops);
         self.measure_disk();
         Ok(())

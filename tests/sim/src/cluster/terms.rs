@@ -158,6 +158,14 @@ impl Parameters {
         if reads_own_records { None } else { crate::plan::merge_ms(self.seed) }
     }
 
+    /// Whether a node counts as short of CPU time, which in about a quarter of the seeds each does for
+    /// two of every three seconds.
+    pub(super) const fn is_cpu_saturated(&self, node: usize, time_ns: u64) -> bool {
+        matches!(self.seed % 19, 4 | 9 | 13 | 16 | 18)
+            && !matches!(self.scenario, Scenario::Measured)
+            && !(time_ns / super::SECOND + node as u64).is_multiple_of(3)
+    }
+
     /// Whether the brokers compress segments by default. The excluded scenarios check sizes or costs.
     pub(super) const fn has_compression(&self) -> bool {
         crate::compression::is_enabled(self.seed)

@@ -5,6 +5,7 @@ mod fetches;
 mod group_commit;
 mod producers;
 mod replication;
+mod saturation;
 
 use millrace_io::ListenerId;
 use millrace_net::Request;

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchSpec};
+use millrace_net::ErrorCode;
 use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
 };
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest};
-use millrace_net::{ApiKey, ErrorCode};
 use millrace_sim::cluster::cost::MeasuredCluster;
 
 use crate::single_broker::produce_request;
@@ -76,21 +76,17 @@ fn write(cluster: &mut MeasuredCluster, partitions: i32, value: &[u8]) {
     assert_eq!(accepted, partitions);
 }
 
-fn fetches(cluster: &MeasuredCluster) -> u64 {
-    cluster.total(|counters| counters.api(ApiKey::Fetch).counts_by_power_of_two().iter().sum())
-}
-
 #[test]
 fn a_keyed_write_is_replicated_with_few_fetches() {
     const STEPS: u64 = 8;
     let mut cluster = start(64);
     write(&mut cluster, 64, b"line");
 
-    let before = fetches(&cluster);
+    let before = cluster.fetches();
     for _ in 0..STEPS {
         write(&mut cluster, 64, b"line");
     }
-    let per_write = (fetches(&cluster) - before) / STEPS;
+    let per_write = (cluster.fetches() - before) / STEPS;
     assert!((6..=24).contains(&per_write), "{per_write} fetches");
 }
 

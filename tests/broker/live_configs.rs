@@ -129,6 +129,7 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("millrace.balancer.down.timeout.ms", "tests/sim/src/cluster/balance.rs"),
     ("millrace.balancer.interval.ms", "tests/sim/src/cluster/balance.rs"),
     ("millrace.balancer.mode", "tests/sim/src/cluster/balance.rs"),
+    ("millrace.coalesce.max.ms", "tests/sim/tests/sim/shards/saturation.rs"),
     ("millrace.drained.nodes", "of a cluster: tests/interop/python/quorums.py"),
     ("millrace.group.metrics.interval.ms", "tests/broker/cli/groups.rs"),
     ("millrace.group.metrics.max", "tests/broker/cli/groups.rs"),

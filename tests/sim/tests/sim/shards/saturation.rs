@@ -3,6 +3,9 @@
 //! The loads are those of `docs/PERFORMANCE.md`, with fewer connections and no consumer. The counts
 //! are exact, and their limits leave a tenth of room for changes in timing.
 
+use millrace_net::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use millrace_sim::cluster::cost::{MeasuredCluster, Shape};
 
 const FLEET: Shape =
@@ -49,4 +52,26 @@ fn only_a_saturated_leader_delays_appends_and_it_at_most_doubles_their_latency()
 
     assert!(idle_delays == 0 && delays > 0, "{idle_delays} and {delays} delays");
     assert!(saturated.latency_us <= 2 * idle.latency_us, "{saturated:?} against {idle:?}");
+}
+
+#[test]
+fn the_setting_disables_coalescing_without_a_restart() {
+    const BROKER_RESOURCE: i8 = 4;
+    let mut cluster = MeasuredCluster::start_with_shards(3, 1);
+    let config = AlterableConfig {
+        name: "millrace.coalesce.max.ms".to_owned(),
+        config_operation: 0,
+        value: Some("0".to_owned()),
+    };
+    let resources = vec![AlterConfigsResource {
+        resource_type: BROKER_RESOURCE,
+        resource_name: String::new(),
+        configs: vec![config],
+    }];
+    let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+    assert_eq!(cluster.call(&request, 1).responses[0].error_code, 0);
+
+    let is_saturated = true;
+    cluster.measure_load(Shape { connections: 3, ..FLEET }, is_saturated);
+    assert_eq!(cluster.total(|counters| counters.appends_coalesced.get()), 0);
 }

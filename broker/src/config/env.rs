@@ -21,9 +21,12 @@ const NOT_CONFIGURATION: [&str; 16] = [
     "KAFKA_TOOLS_LOG4J_LOGLEVEL",
     "KAFKA_VERSION",
     "MILLRACE_BOOTSTRAP",
-    "MILLRACE_CLOCK_FILE",
+    CLOCK_FILE,
     "MILLRACE_COMMAND_CONFIG",
 ];
+
+/// The variable with which `millrace-bench budgets` takes control of the clock.
+pub(crate) const CLOCK_FILE: &str = "MILLRACE_CLOCK_FILE";
 
 /// Variables that set the cluster id, by precedence: that of Kafka's image, then those of Bitnami's.
 pub const CLUSTER_ID: [&str; 3] = ["CLUSTER_ID", "KAFKA_CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"];

@@ -10,6 +10,7 @@ use millrace_io::Mono;
 use millrace_uring::{ShardMonitor, sys};
 use tracing::info;
 
+use crate::config::env;
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shared::saturation::CpuSample;
@@ -98,6 +99,11 @@ pub(super) fn start(
     shards: Vec<ShardMonitor>,
     quota_cpus: usize,
 ) -> io::Result<()> {
+    // CPU time cannot be compared with a clock that another process stops and advances.
+    if std::env::var_os(env::CLOCK_FILE).is_some() {
+        return Ok(());
+    }
+
     let setup = Arc::clone(setup);
     let run = move || run(&setup, &shards, quota_cpus);
     thread::Builder::new().name("millrace-cpu".to_owned()).spawn(run).map(drop)
@@ -119,11 +125,6 @@ fn run(setup: &Setup, shards: &[ShardMonitor], quota_cpus: usize) {
         }));
         let Some(totals) = Totals::read(shards, !is_quiet) else { return };
         let sample = totals.since(&previous, quota_cpus);
-        // The clock of `MILLRACE_CLOCK_FILE` may have stood still.
-        if sample.elapsed_ns < INTERVAL_MS * 1_000_000 / 2 {
-            continue;
-        }
-
         let now = totals.at;
         previous = totals;
         is_quiet = sample.shards_ns < sample.elapsed_ns / QUIET_PARTS;

@@ -84,7 +84,8 @@ impl Credit {
     pub(super) fn admits(&mut self, now: Mono, bytes_in_flight: usize, load: NodeLoad) -> bool {
         let mut credit = usize::MAX;
         if load.bytes > UNLIMITED_BYTES_MAX {
-            credit = self.bytes_per_target(now).max(INITIAL_BYTES);
+            self.end_period(now);
+            credit = self.bytes_per_target().max(INITIAL_BYTES);
         }
         if load.exceeds_budget() {
             // The share is in bytes, or producers with 1 MB batches would starve those with 16 KiB.
@@ -106,12 +107,24 @@ impl Credit {
     /// Returns the connection's recent completion rate.
     pub(super) fn bytes_per_second(&mut self, now: Mono) -> usize {
         const TARGET_SECONDS: usize = (TARGET_NS / 1_000_000_000) as usize;
+
+        // A paused connection's period ends with its responses. Those that arrive together after a long
+        // wait would otherwise count as the work of one short period, and the credit would not shrink.
+        if self.exhausted_since.is_none() {
+            self.end_period(now);
+        }
+
         // A connection that has just started has not had a whole period yet.
-        (self.bytes_per_target(now) / TARGET_SECONDS).max(self.completed_bytes)
+        (self.bytes_per_target() / TARGET_SECONDS).max(self.completed_bytes)
     }
 
     /// Returns what the connection has recently completed in [`TARGET_NS`].
-    fn bytes_per_target(&mut self, now: Mono) -> usize {
+    fn bytes_per_target(&self) -> usize {
+        self.earlier_bytes.max(self.completed_bytes)
+    }
+
+    /// Starts a new period of measurement if the current one has lasted for [`TARGET_NS`].
+    fn end_period(&mut self, now: Mono) {
         let elapsed_ns = now.since(self.since);
         if elapsed_ns >= TARGET_NS {
             let scaled =
@@ -120,7 +133,6 @@ impl Credit {
             self.completed_bytes = 0;
             self.since = now;
         }
-        self.earlier_bytes.max(self.completed_bytes)
     }
 }
 
@@ -156,6 +168,21 @@ mod tests {
 
         let later = now.plus_ms(60_000);
         assert!(!credit.admits(later, INITIAL_BYTES, load), "an idle connection starts again");
+    }
+
+    #[test]
+    fn requests_that_complete_together_count_for_their_whole_wait() {
+        let load = load(50 * MIB, 128 * MIB, 4);
+        let mut credit = Credit::default();
+        assert!(!credit.admits(Mono(0), 8 * MIB, load));
+        for second in 1..8 {
+            assert_eq!(credit.bytes_per_second(Mono(0).plus_ms(second * 1_000)), 0);
+        }
+
+        let now = Mono(0).plus_ms(8_000);
+        credit.on_completed(8 * MIB);
+        assert!(credit.admits(now, 2 * MIB - 1, load));
+        assert!(!credit.admits(now, 2 * MIB, load));
     }
 
     #[test]

@@ -9,8 +9,9 @@
 //! Dedicated: replicas that catch up, and all replicas of a node with one shard
 //! ```
 //!
-//! A node that is short of CPU time shares for as long as that limits no shard. A fetcher keeps using the shared connection while its own is opening. This module is pure, and
-//! `fetcher.rs` carries out its decisions.
+//! A node that is short of CPU time shares for as long as that limits no shard. A fetcher keeps using
+//! the shared connection while its own is opening. This module is pure, and `fetcher.rs` carries out its
+//! decisions.
 
 use millrace_io::Mono;
 

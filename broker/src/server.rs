@@ -93,8 +93,8 @@ pub enum ServerError {
     /// A shard's thread or its I/O driver has failed.
     #[error(transparent)]
     Driver(io::Error),
-    /// The threads of the watchdog cannot be created.
-    #[error("cannot start the watchdog: {0}")]
+    /// A thread that watches the shards, the disks or the CPU time cannot be created.
+    #[error("cannot start a monitoring thread: {0}")]
     Watchdog(io::Error),
     /// A shard has stopped the broker for this reason.
     #[error("{0}")]

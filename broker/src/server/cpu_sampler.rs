@@ -1,6 +1,6 @@
 //! The thread that measures whether the node is short of CPU time. `shared/saturation.rs` decides.
 
-#![expect(clippy::disallowed_methods, reason = "this thread sleeps, and no shard waits for it")]
+#![expect(clippy::disallowed_methods, reason = "no shard waits for this sleeping thread")]
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::logging::target;
 use crate::setup::Setup;
 use crate::shared::saturation::CpuSample;
 
-/// The interval between two samples. The kernel counts idle time in units of a tenth of it.
+/// The interval between two samples. The kernel counts idle time in units of [`TICK_NS`].
 const INTERVAL_MS: u64 = 100;
 /// The interval after one in which the shards have used less than one over [`QUIET_PARTS`] of a CPU.
 const QUIET_INTERVAL_MS: u64 = 500;

@@ -388,7 +388,9 @@ impl Replicas {
             !replica.is_settled && replica.is_leading() && high_watermark.0 >= replica.epoch_start;
         replica.is_settled |= has_settled;
 
-        if let Some(oldest) = replica.held.front().filter(|held| held.end <= high_watermark.0) {
+        if let Some(oldest) = replica.held.front()
+            && oldest.end <= high_watermark.0
+        {
             self.coalescing.on_replicated(cx.now.mono.since(oldest.since));
         }
         while let Some(HeldAppend { ticket, appended, since, .. }) =

@@ -9,7 +9,7 @@ use millrace_io::Mono;
 /// A shard adds its changes to the node's total in steps of this size, so that small requests do not
 /// write to shared memory.
 const STEP_BYTES: usize = 64 << 10;
-/// A disk counts as saturated for this long after a write had to wait for it, in ms.
+/// A disk counts as saturated for this long after delaying a write, in ms.
 const SATURATED_MS: u64 = 5_000;
 /// A lower estimate of a disk's rate is raised to this, in bytes per second.
 const DISK_RATE_MIN: u64 = 1 << 20;

@@ -66,7 +66,7 @@ pub(super) enum Choice {
     CloseOwn,
     /// The own connection is opened, and the shared one is used until it is ready.
     PreferOwn,
-    /// The own connection is open or reconnecting, and the fetcher waits for it.
+    /// The fetcher waits until its own connection is ready.
     OnlyOwn,
 }
 

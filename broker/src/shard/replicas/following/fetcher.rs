@@ -93,8 +93,12 @@ impl Fetcher {
         from: FetcherId,
     ) -> Option<Transport> {
         let channel = from.channel();
+        // A node with one shard need not collect its state for each fetch.
         let is_dedicated = self.connection.is_dedicated();
-        match if is_dedicated { Choice::OnlyOwn } else { self.connection.choose(node_state(cx)) } {
+        let choice =
+            if is_dedicated { Choice::OnlyOwn } else { self.connection.choose(node_state(cx)) };
+
+        match choice {
             Choice::OnlyOwn => network.peers().fetch_size(cx, channel).map(Transport::Own),
             Choice::PreferOwn => {
                 network.open_channel(cx, channel);

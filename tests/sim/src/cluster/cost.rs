@@ -10,11 +10,14 @@ use millrace_broker::setup::{OffsetFileIntervals, Setup};
 use millrace_broker::shard::Shard;
 use millrace_io::ShardId;
 use millrace_net::Request;
+use millrace_net::messages::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
+};
 use millrace_replication::{Image, Principal};
 use millrace_world::DiskStall;
 
 pub use self::load::{Cost, Shape};
-use super::node::Node;
+use super::node::{Node, id_of};
 use super::script::Script;
 use super::terms::{Control, Scenario};
 use super::{Cluster, HEALING_NS, MS, Parameters};
@@ -124,6 +127,25 @@ impl MeasuredCluster {
     /// Sends a request to the node with this index and returns the response.
     pub fn call_node<R: Request>(&mut self, node: usize, request: &R, version: i16) -> R::Response {
         self.0.call_node(node, request, version).expect("the nodes run").expect("a response")
+    }
+
+    /// Creates a topic from the nodes of each partition, and waits until its replicas have started.
+    pub fn create_assigned_topic(&mut self, name: &str, nodes: impl Iterator<Item = Vec<usize>>) {
+        let assign = |(partition_index, nodes): (i32, Vec<usize>)| CreatableReplicaAssignment {
+            partition_index,
+            broker_ids: nodes.into_iter().map(|node| id_of(node).0).collect(),
+        };
+        let topic = CreatableTopic {
+            name: name.to_owned(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: (0..).zip(nodes).map(assign).collect(),
+            configs: Vec::new(),
+        };
+
+        let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+        assert_eq!(self.call(&request, 4).topics[0].error_code, 0);
+        self.pause(2_000);
     }
 
     /// Returns the sum of a count over all shards of all nodes.

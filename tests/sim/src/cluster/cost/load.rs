@@ -4,14 +4,11 @@ use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_io::ListenerId;
 use millrace_net::ApiKey;
-use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
-};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_world::Rng;
 
 use super::MeasuredCluster;
-use crate::cluster::node::{Node, id_of};
+use crate::cluster::node::Node;
 use crate::cluster::{MS, REPLICAS};
 use crate::link::{Link, Socket};
 
@@ -110,7 +107,9 @@ fn request_with(partition_data: Vec<PartitionProduceData>) -> ProduceRequest {
 impl MeasuredCluster {
     /// Runs a load on a new topic of a cluster with three nodes, which may count as short of CPU time.
     pub fn measure_load(&mut self, shape: Shape, is_saturated: bool) -> Cost {
-        self.create_load_topic(shape.partitions);
+        let replicas_of = |index| (index..index + REPLICAS).map(|node| node % REPLICAS).collect();
+        self.create_assigned_topic(TOPIC, (0..shape.partitions).map(replicas_of));
+
         let now = self.0.now;
         for from in 0..REPLICAS {
             self.0.nodes[from].is_cpu_saturated = is_saturated;
@@ -132,23 +131,6 @@ impl MeasuredCluster {
         let requests_in_flight = (shape.connections * shape.in_flight) as u64;
         let latency_us = requests_in_flight * MEASURED_MS * 1_000 / responses;
         Cost { messages, writes, fetches, latency_us }
-    }
-
-    fn create_load_topic(&mut self, partitions: usize) {
-        let assign = |index: usize| CreatableReplicaAssignment {
-            partition_index: i32::try_from(index).expect("there are few partitions"),
-            broker_ids: (index..index + REPLICAS).map(|node| id_of(node % REPLICAS).0).collect(),
-        };
-        let topic = CreatableTopic {
-            name: TOPIC.to_owned(),
-            num_partitions: -1,
-            replication_factor: -1,
-            assignments: (0..partitions).map(assign).collect(),
-            configs: Vec::new(),
-        };
-        let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-        assert_eq!(self.call(&request, 4).topics[0].error_code, 0);
-        self.pause(2_000);
     }
 
     fn connect_producers(&mut self, shape: Shape) -> Load {

@@ -3,9 +3,7 @@
 use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
-};
+use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest};
 use millrace_sim::cluster::cost::MeasuredCluster;
@@ -38,17 +36,7 @@ fn batch(value: &[u8]) -> Bytes {
 
 /// Creates partitions that the first node leads, with a record in each.
 fn create_on_first_node(cluster: &mut MeasuredCluster, partitions: i32) {
-    let assign =
-        |partition_index| CreatableReplicaAssignment { partition_index, broker_ids: vec![1, 2, 3] };
-    let topic = CreatableTopic {
-        name: TOPIC.to_owned(),
-        num_partitions: -1,
-        replication_factor: -1,
-        assignments: (0..partitions).map(assign).collect(),
-        configs: Vec::new(),
-    };
-    cluster.call(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }, 4);
-    cluster.pause(2_000);
+    cluster.create_assigned_topic(TOPIC, (0..partitions).map(|_| vec![0, 1, 2]));
     write(cluster, partitions, b"line");
 }
 

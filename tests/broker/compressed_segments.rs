@@ -103,10 +103,13 @@ fn edit(file: &Path, change: fn(&mut Vec<u8>)) {
     fs::write(file, bytes).unwrap();
 }
 
+/// Inverts many bytes, because some bits of a zstd frame do not affect its content.
 fn corrupt_middle_block(file: &Path) {
     edit(file, |bytes| {
         let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
+        for byte in &mut bytes[middle..middle + 64] {
+            *byte = !*byte;
+        }
     });
 }
 

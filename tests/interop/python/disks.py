@@ -20,6 +20,8 @@ class Disk:
     def __init__(self, it, size, within=None, xfs=False):
         folder = within.path if within else it.folder
         self.file, self.path = f"{folder}/disk", f"{folder}/mounted"
+        # Otherwise an append would log its modification time, and wait for a journal commit on the frozen disk.
+        self.options = "loop,lazytime" if within else "loop"
         os.mkdir(self.path)
         command = ["mkfs.ext4", "-q", "-m0", self.file, size]
         if xfs:
@@ -27,7 +29,7 @@ class Disk:
         subprocess.run(command, check=True, capture_output=True)
 
     def __enter__(self):
-        subprocess.run(["mount", "-o", "loop", self.file, self.path], check=True)
+        subprocess.run(["mount", "-o", self.options, self.file, self.path], check=True)
         return self
 
     def __exit__(self, *_):

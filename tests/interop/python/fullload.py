@@ -20,7 +20,7 @@ from pathlib import Path
 
 from broker import INTEROP, Process, java, javac, run
 from cgroups import MemoryCgroup
-from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
+from confluent_kafka import TopicPartition
 from confluent_kafka.admin import NewTopic, OffsetSpec
 from nodes import Cluster
 
@@ -97,6 +97,7 @@ class Job:
         self.stop_group = Path(self.cluster.folder, "stop-group")
         self.cgroups = []
         self.admin = None
+        self.offsets_reader = None
         self.group = None
         self.producers = []
         self.peak_disk_bytes = 0
@@ -122,6 +123,10 @@ class Job:
 
         self.admin = self.cluster.admin()
         self.admin.create_topics([NewTopic(TOPIC, PARTITIONS, 3, config=TOPIC_SETTINGS)])[TOPIC].result(60)
+
+        # This consumer does not join the group. An admin client would crash on the NOT_COORDINATOR of a new cluster:
+        # https://github.com/confluentinc/librdkafka/issues/5040
+        self.offsets_reader = self.cluster.consumer(group_id=TOPIC)
 
     def client_arguments(self, stop_file):
         return [self.cluster.config()["bootstrap.servers"], TOPIC, f"{self.directory}/sample", str(stop_file)]
@@ -151,8 +156,8 @@ class Job:
             self.start_producer(["bash", "-c", KCAT, FEEDER], "0" if index < HOT_PRODUCERS else ANY_PARTITION)
 
     def committed(self):
-        futures = self.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(TOPIC)])
-        return [partition for partition in futures[TOPIC].result(90).topic_partitions if partition.offset >= 0]
+        partitions = [TopicPartition(TOPIC, index) for index in range(PARTITIONS)]
+        return [partition for partition in self.offsets_reader.committed(partitions, 90) if partition.offset >= 0]
 
     def stored(self):
         latest = {TopicPartition(TOPIC, index): OffsetSpec.latest() for index in range(PARTITIONS)}
@@ -259,6 +264,8 @@ class Job:
               f"peak RSS {memory} MiB", flush=True)
 
     def close(self):
+        if self.offsets_reader is not None:
+            self.offsets_reader.close()
         Process.end_all()
         for cgroup in self.cgroups:
             cgroup.remove()

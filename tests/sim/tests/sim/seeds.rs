@@ -105,11 +105,15 @@ fn seeds_of_a_log_alone_find_nothing() {
 /// How many seeds a planted bug may survive.
 const PLANT_SEEDS: u64 = 200;
 /// These seeds are tried first, because they last found the rarest bugs. An outdated one costs only time.
-const LIKELY_SEEDS: [(Plant, u64); 4] = [
+const LIKELY_SEEDS: [(Plant, u64); 8] = [
     (Plant::HastyExpiry, 49),
-    (Plant::LooseOffset, 18),
+    (Plant::HastyTombstones, 84),
+    (Plant::LooseOffset, 20),
+    (Plant::NewerSnapshot, 12),
     (Plant::OldGeneration, 56),
+    (Plant::TornTransaction, 20),
     (Plant::TurnedMarker, 20),
+    (Plant::ZombieWrite, 20),
 ];
 
 fn assert_found(plant: Plant) {

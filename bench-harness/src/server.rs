@@ -390,14 +390,16 @@ pub(crate) fn value_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
-/// Returns this program's path. A test runs from another binary, one directory below the program.
+/// Returns this program's path, which users may rename. A test runs from another binary, in Cargo's
+/// directory `deps` beside the program.
 fn own_program() -> Result<PathBuf> {
     let current = std::env::current_exe()?;
-    if current.file_stem().is_some_and(|name| name == "millrace-bench") {
-        return Ok(current);
+    match current.parent() {
+        Some(directory) if directory.ends_with("deps") => {
+            Ok(directory.with_file_name("millrace-bench"))
+        }
+        _ => Ok(current),
     }
-    let directory = current.ancestors().nth(2).context("the executable has no parent directory")?;
-    Ok(directory.join("millrace-bench"))
 }
 
 fn scrape(addr: SocketAddr) -> Result<BTreeMap<String, f64>> {

@@ -60,6 +60,18 @@ fn specialized_commands_appear_only_in_the_long_help() {
 }
 
 #[test]
+fn a_renamed_program_starts_its_baselines() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let program = directory.path().join("bench-amd64");
+    fs::hard_link(env!("CARGO_BIN_EXE_millrace-bench"), &program).unwrap();
+
+    let arguments = "latency --no-millrace --no-pin --rates 100 --duration 1 --runs 1 --warmup 1";
+    let output = Command::new(program).args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("sink"));
+}
+
+#[test]
 fn a_log_that_is_given_as_a_workload_is_not_quoted() {
     let workspace = Workspace::new();
     workspace.write("app.log", "a line of the log\n".repeat(100));

@@ -12,8 +12,8 @@ use crate::log_dirs::Dirs;
 use crate::moves::move_request;
 use crate::support::replicas::{self, TOPIC};
 use crate::support::{
-    Broker, Filesystem, MILLRACE, Resource, Volume, backends, batch, file_names, new_boot,
-    wait_until, with_settings,
+    Broker, Filesystem, MILLRACE, Resource, Volume, backends, batch, corrupt_middle, file_names,
+    new_boot, wait_until, with_settings,
 };
 
 const SETTING: &str = "millrace.segment.compression";
@@ -103,16 +103,6 @@ fn edit(file: &Path, change: fn(&mut Vec<u8>)) {
     fs::write(file, bytes).unwrap();
 }
 
-/// Inverts many bytes, because some bits of a zstd frame do not affect its content.
-fn corrupt_middle_block(file: &Path) {
-    edit(file, |bytes| {
-        let middle = bytes.len() / 2;
-        for byte in &mut bytes[middle..middle + 64] {
-            *byte = !*byte;
-        }
-    });
-}
-
 #[test]
 fn sizes_count_stored_bytes_and_retention_counts_original_bytes() {
     let dir = tempfile::tempdir().unwrap();
@@ -198,7 +188,7 @@ fn a_corrupt_block_fails_only_its_own_offsets() {
     let dir = tempfile::tempdir().unwrap();
     assert!(start_filled(dir.path(), &[]).stop());
     let compressed = files(dir.path(), ".zstd.log");
-    corrupt_middle_block(&compressed[0]);
+    corrupt_middle(&compressed[0]);
     // These lose only their table, and their last block too.
     edit(&compressed[1], |bytes| bytes.truncate(bytes.len() - 10));
     edit(&compressed[2], |bytes| bytes.truncate(bytes.len() - 1000));
@@ -223,7 +213,7 @@ fn a_compressed_file_is_kept_if_the_log_file_beside_it_differs() {
         assert!(command.args(["log", "decompress"]).arg(dir.path()).status().unwrap().success());
     };
     decompress();
-    corrupt_middle_block(&files(dir.path(), ".log")[1]);
+    corrupt_middle(&files(dir.path(), ".log")[1]);
 
     let restart = || assert_eq!(read_from(&Broker::start(dir.path(), &[]), 60), 100);
     for resolve in [&decompress as &dyn Fn(), &restart] {
@@ -253,7 +243,7 @@ fn corrupt_and_removed_files_are_repaired_from_a_replica_and_compressed_again() 
     let contents =
         |dir: &Path| -> Vec<_> { files(dir, ".zstd.log").iter().flat_map(fs::read).collect() };
     let intact = contents(dirs[0].path());
-    corrupt_middle_block(&on_leader[1]);
+    corrupt_middle(&on_leader[1]);
     fs::remove_file(&on_follower[2]).unwrap();
 
     for dir in &dirs {

@@ -94,6 +94,16 @@ pub(crate) fn file_names(directory: &Path) -> Vec<String> {
     names
 }
 
+/// Inverts many bytes in the middle of a file, because some bits of a zstd frame do not affect its content.
+pub(crate) fn corrupt_middle(file: &Path) {
+    let mut bytes = std::fs::read(file).unwrap();
+    let middle = bytes.len() / 2;
+    for byte in &mut bytes[middle..middle + 64] {
+        *byte = !*byte;
+    }
+    std::fs::write(file, bytes).unwrap();
+}
+
 /// Returns the number in an environment variable, with which a test can be scaled up.
 pub(crate) fn env_or(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)

@@ -11,7 +11,9 @@ use millrace_engine::ProducerStamp;
 use serde_json::Value;
 
 use super::broker::{run, text};
-use crate::support::{Broker, Resource, batch, file_names, wait_until, with_settings};
+use crate::support::{
+    Broker, Resource, batch, corrupt_middle, file_names, wait_until, with_settings,
+};
 
 const SETTING: &str = "millrace.segment.compression";
 const COMPRESSED: &str = ".zstd.log";
@@ -72,13 +74,6 @@ fn assert_serves(broker: &Broker, offsets: impl Iterator<Item = i64>) {
 fn files(directory: &Path, suffix: &str) -> Vec<PathBuf> {
     let names = file_names(directory).into_iter().filter(|name| name.ends_with(suffix));
     names.map(|name| directory.join(name)).collect()
-}
-
-fn corrupt_middle(path: &Path) {
-    let mut bytes = fs::read(path).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 0xff;
-    fs::write(path, bytes).unwrap();
 }
 
 /// Starts a broker whose topic has all records, and no compression yet.

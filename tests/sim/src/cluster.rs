@@ -37,6 +37,7 @@ mod shipper;
 mod sickness;
 mod terms;
 pub mod tier;
+mod topics;
 mod watchdog;
 
 use std::collections::BTreeSet;

@@ -10,16 +10,15 @@ use millrace_broker::setup::{OffsetFileIntervals, Setup};
 use millrace_broker::shard::Shard;
 use millrace_io::ShardId;
 use millrace_net::Request;
-use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
-};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_replication::{Image, Principal};
 use millrace_world::DiskStall;
 
 pub use self::load::{Cost, Shape};
-use super::node::{Node, id_of};
+use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario};
+use super::topics::assigned_topic;
 use super::{Cluster, HEALING_NS, MS, Parameters};
 use crate::plan::many_shards;
 
@@ -131,18 +130,7 @@ impl MeasuredCluster {
 
     /// Creates a topic from the nodes of each partition, and waits until its replicas have started.
     pub fn create_assigned_topic(&mut self, name: &str, nodes: impl Iterator<Item = Vec<usize>>) {
-        let assign = |(partition_index, nodes): (i32, Vec<usize>)| CreatableReplicaAssignment {
-            partition_index,
-            broker_ids: nodes.into_iter().map(|node| id_of(node).0).collect(),
-        };
-        let topic = CreatableTopic {
-            name: name.to_owned(),
-            num_partitions: -1,
-            replication_factor: -1,
-            assignments: (0..).zip(nodes).map(assign).collect(),
-            configs: Vec::new(),
-        };
-
+        let topic = assigned_topic(name, nodes);
         let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
         assert_eq!(self.call(&request, 4).topics[0].error_code, 0);
         self.pause(2_000);

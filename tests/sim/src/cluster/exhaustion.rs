@@ -3,14 +3,13 @@
 
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_io::ListenerId;
-use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
-};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 
 use super::node::id_of;
 use super::script::Script as _;
 use super::terms::{Control, Scenario};
+use super::topics::assigned_topic;
 use super::{Cluster, Parameters, Plant, SECOND, controller};
 
 /// Each node's `RLIMIT_NOFILE`. There are more partitions, and more clients.
@@ -43,18 +42,7 @@ pub fn play(seed: u64, plant: Plant) -> Result<(), String> {
 }
 
 fn create_topic(cluster: &mut Cluster, leader: usize) -> Result<(), String> {
-    let assignments = (0..PARTITIONS).map(|partition_index| CreatableReplicaAssignment {
-        partition_index,
-        broker_ids: vec![id_of(leader).0],
-    });
-    let topic = CreatableTopic {
-        name: TOPIC.to_owned(),
-        num_partitions: -1,
-        replication_factor: -1,
-        assignments: assignments.collect(),
-        ..CreatableTopic::default()
-    };
-
+    let topic = assigned_topic(TOPIC, (0..PARTITIONS).map(|_| [leader]));
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
     cluster.call_node(leader, &request, 5)?;

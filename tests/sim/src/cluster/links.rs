@@ -4,7 +4,7 @@
 
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use millrace_net::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -13,6 +13,7 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 use super::node::{id_of, leader_index};
 use super::script::Script;
 use super::terms::{Control, Parameters, Scenario};
+use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
 
 const NODES: usize = 4;
@@ -76,17 +77,6 @@ fn until(
     Ok(())
 }
 
-fn topic_on(name: String, nodes: &[usize]) -> CreatableTopic {
-    let broker_ids = nodes.iter().map(|node| id_of(*node).0).collect();
-    CreatableTopic {
-        name,
-        num_partitions: -1,
-        replication_factor: -1,
-        assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
-        configs: Vec::new(),
-    }
-}
-
 fn produce(cluster: &mut Cluster, leader: usize, value: &[u8]) -> Result<(), String> {
     let mut batch = BatchBuilder::new(BatchSpec::default());
     batch.append(1, None, Some(value), &[]);
@@ -143,7 +133,7 @@ fn replicate_despite(
     fault: impl FnOnce(&mut Cluster),
 ) -> Result<(), String> {
     let leader = usize::from(victim == 0);
-    let topics = vec![topic_on(TOPIC.to_owned(), &[leader, victim])];
+    let topics = vec![assigned_topic(TOPIC, [[leader, victim]])];
     cluster.call_node(leader, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
     cluster.run(SECOND)?;
     fault(&mut cluster);
@@ -167,7 +157,7 @@ pub fn metadata_on_thin_link(seed: u64) -> Result<(), String> {
     };
     let topics = (0..10).map(|number| CreatableTopic {
         configs: vec![config.clone()],
-        ..topic_on(format!("{TOPIC}{number}"), &[other])
+        ..assigned_topic(&format!("{TOPIC}{number}"), [[other]])
     });
     let request = CreateTopicsRequest { topics: topics.collect(), ..Default::default() };
     cluster.call_node(other, &request, 4)?;
@@ -198,7 +188,7 @@ pub fn late_fetch(seed: u64) -> Result<(), String> {
         node.adjust_setup = |setup| setup.replicas.lag_ms_max = 30_000;
     }
     cluster.await_health()?;
-    let topics = vec![topic_on(TOPIC.to_owned(), &[LEADER, FOLLOWER, OBSERVER])];
+    let topics = vec![assigned_topic(TOPIC, [[LEADER, FOLLOWER, OBSERVER]])];
     cluster.call_node(LEADER, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
     cluster.run(SECOND)?;
 
@@ -235,7 +225,7 @@ pub fn late_report_of_a_loss(seed: u64) -> Result<(), String> {
     cluster.nodes.iter_mut().for_each(|node| node.has_default_timeouts = true);
     cluster.await_health()?;
 
-    let mut topic = topic_on(TOPIC.to_owned(), &[COMPLETE, STALE]);
+    let mut topic = assigned_topic(TOPIC, [[COMPLETE, STALE]]);
     let name = "min.insync.replicas".to_owned();
     topic.configs.push(CreatableTopicConfig { name, value: Some("1".to_owned()) });
     let creation = CreateTopicsRequest { topics: vec![topic], ..Default::default() };

@@ -9,9 +9,7 @@
 
 use millrace_broker::setup::Setup;
 use millrace_io::ShardId;
-use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
-};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_quorum::RoleName;
 use millrace_world::DiskStall;
 
@@ -19,6 +17,7 @@ use super::controller::partitions_of;
 use super::node::id_of;
 use super::script::Script as _;
 use super::terms::{Control, Parameters, Scenario};
+use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
 use crate::moves::LOG_DIRS;
 
@@ -157,14 +156,7 @@ impl Cluster {
     }
 
     fn create_unreplicated_topic(&mut self, index: usize) -> Result<(), String> {
-        let broker_ids = vec![id_of(index).0];
-        let topic = CreatableTopic {
-            name: UNREPLICATED_TOPIC.to_owned(),
-            num_partitions: -1,
-            replication_factor: -1,
-            assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
-            configs: Vec::new(),
-        };
+        let topic = assigned_topic(UNREPLICATED_TOPIC, [[index]]);
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
         self.call_node(0, &request, 5).map(drop)
     }

@@ -9,7 +9,7 @@ use millrace_mirror::{Settings, SourceSecurity};
 use millrace_net::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use millrace_net::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
+use millrace_net::messages::create_topics::CreatableTopic;
 
 use super::Run;
 use super::requests::{Target, batch, config};
@@ -17,6 +17,7 @@ use crate::cluster::network::PAYLOAD;
 use crate::cluster::node::{Node, PORT, id_of};
 use crate::cluster::script::Script as _;
 use crate::cluster::tier::Checked;
+use crate::cluster::topics::assigned_topic;
 use crate::cluster::{MS, Plant, SECOND};
 
 const TOPIC: &str = "backlog";
@@ -158,17 +159,10 @@ impl Run {
             ("internal.segment.bytes", if has_small_segments { "50000" } else { "1000000" }),
             ("min.insync.replicas", "1"),
         ];
-        let assignments = (0..plan.partitions).map(|partition_index| CreatableReplicaAssignment {
-            partition_index,
-            broker_ids: nodes.iter().map(|node| id_of(*node).0).collect(),
-        });
 
         let topic = CreatableTopic {
-            name: TOPIC.to_owned(),
-            num_partitions: -1,
-            replication_factor: -1,
-            assignments: assignments.collect(),
             configs: settings.map(config).into(),
+            ..assigned_topic(TOPIC, (0..plan.partitions).map(|_| nodes.iter().copied()))
         };
         self.create_topic(plan.sender, topic)
     }

@@ -9,7 +9,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use millrace_net::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
+use millrace_net::messages::create_topics::CreatableTopic;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_replication::image::Partition;
 use millrace_world::Faults;
@@ -20,6 +20,7 @@ use crate::cluster::node::{Node, id_of};
 use crate::cluster::script::Script as _;
 use crate::cluster::terms::{Control, Scenario};
 use crate::cluster::tier::Checked;
+use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, Parameters, REPLICAS, SECOND};
 use crate::compression;
 use crate::outcome::Outcome;
@@ -145,22 +146,15 @@ const fn next(node: usize) -> usize {
 impl Run {
     /// Creates a topic on `count` nodes from `first` on, each of which leads one partition.
     fn create_on(&mut self, name: &str, first: usize, count: usize) -> Checked {
-        let assignment = |(leader, partition_index)| CreatableReplicaAssignment {
-            partition_index,
-            broker_ids: (0..count)
-                .map(|step| id_of((first + (leader + step) % count) % REPLICAS).0)
-                .collect(),
-        };
+        let nodes_of =
+            |leader| (0..count).map(move |step| (first + (leader + step) % count) % REPLICAS);
         let min_isr = if count == REPLICAS { "2" } else { "1" };
         let topic = CreatableTopic {
-            name: name.to_owned(),
-            num_partitions: -1,
-            replication_factor: -1,
-            assignments: (0..count).zip(0..).map(assignment).collect(),
             configs: vec![
                 config(("min.insync.replicas", min_isr)),
                 config(("millrace.merge.ms", "0")),
             ],
+            ..assigned_topic(name, (0..count).map(nodes_of))
         };
         self.create_topic(0, topic)?;
         self.idle(2)

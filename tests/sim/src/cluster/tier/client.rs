@@ -6,7 +6,7 @@ use millrace_engine::{
     BatchBuilder, BatchFlags, BatchIter, BatchSpec, ProducerId, ProducerStamp, RecordIter,
 };
 use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use millrace_net::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
@@ -28,8 +28,9 @@ use millrace_replication::ResourceType;
 
 use super::model::{EARLY_MS, KeyedRecord, is_aborted};
 use super::{COMPACTED, Checked, READ_UNCOMMITTED, Run, TIERED};
-use crate::cluster::node::{id_of, leader_index};
+use crate::cluster::node::leader_index;
 use crate::cluster::script::Script as _;
+use crate::cluster::topics::assigned_topic;
 use crate::consumer::{EARLIEST, LATEST, MAX_TIMESTAMP};
 
 /// The key type of FindCoordinator for a transaction coordinator.
@@ -85,11 +86,10 @@ impl Run {
 
     /// Creates those of the two topics that do not exist.
     pub fn create_topics(&mut self, replicas: usize) -> Checked {
-        let broker_ids: Vec<i32> =
-            (0..self.cluster.terms.nodes).rev().take(replicas).map(|node| id_of(node).0).collect();
+        let nodes = (0..self.cluster.terms.nodes).rev().take(replicas);
         // A follower that is away for longer than this misses tombstones, with or without a tier.
-        let tombstone_ms = if broker_ids.len() == 1 { "1500" } else { "86400000" };
-        let min_isr = if broker_ids.len() == 3 { "2" } else { "1" };
+        let tombstone_ms = if nodes.len() == 1 { "1500" } else { "86400000" };
+        let min_isr = if nodes.len() == 3 { "2" } else { "1" };
 
         for (name, own) in [
             (TIERED, [("remote.storage.enable", "true"), ("local.retention.bytes", "300")]),
@@ -104,16 +104,9 @@ impl Run {
                 name: name.to_owned(),
                 value: Some(value.to_owned()),
             });
-            let assignments = vec![CreatableReplicaAssignment {
-                partition_index: 0,
-                broker_ids: broker_ids.clone(),
-            }];
             let topic = CreatableTopic {
-                name: name.to_owned(),
-                num_partitions: -1,
-                replication_factor: -1,
-                assignments,
                 configs: configs.collect(),
+                ..assigned_topic(name, [nodes.clone()])
             };
 
             let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };

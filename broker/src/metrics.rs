@@ -7,6 +7,7 @@ pub mod backpressure;
 pub mod cluster;
 pub mod counters;
 pub mod details;
+pub(crate) mod disks;
 pub mod errors;
 mod filling;
 pub mod findings;

@@ -254,6 +254,10 @@ impl Server {
         launch.barrier.wait();
         let bound = launch.bound.get().expect("shard 0 binds before the barrier").clone()?;
 
+        let limits = &bound.setup.shared.limits;
+        limits.clocks.suspended_ms.get_or_init(|| sys::suspended_ms);
+        limits.can_enlarge_receive_buffers.get_or_init(sys::can_enlarge_receive_buffers);
+
         watchdog::start(&bound.setup, &threads, &locks, &observations)
             .map_err(ServerError::Watchdog)?;
         cpu_sampler::start(&bound.setup, threads.monitors(), machine.cpus)

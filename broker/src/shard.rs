@@ -43,7 +43,7 @@ use crate::shard::api::{Api, Delegation, Handler};
 use crate::shard::context::messages::Routing;
 use crate::shard::context::{
     AdminResponse, COMPRESSOR_OWNER, Context, FetchMessage, LOG_OWNER_BASE, Message, OwnerResponse,
-    Phase, Recipient,
+    Phase, Recipient, SPACE_OWNER,
 };
 use crate::shard::coordinators::{CoordinatorMessage, Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::{Lifecycle, LifecycleMessage, Supervisor};
@@ -320,6 +320,9 @@ impl Shard {
         let Some(owner) = TokenOwner::of(token) else {
             if token.owner == COMPRESSOR_OWNER {
                 return self.replicas.on_compression_completion(&mut self.cx, completion);
+            }
+            if token.owner == SPACE_OWNER {
+                return self.replicas.on_space_completion(&self.cx, token, completion);
             }
             let slot = token.owner - LOG_OWNER_BASE;
             return self.replicas.on_log_completion(

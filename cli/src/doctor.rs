@@ -1,6 +1,5 @@
 //! `millrace doctor` takes a snapshot of a cluster and checks it. It changes nothing.
 
-mod check;
 mod data;
 mod failover;
 mod faults;
@@ -95,6 +94,7 @@ pub(crate) fn check(probe: &Probe, snapshot: &Snapshot) -> Report {
         failover::defaults(&mut report, cluster);
         data::partitions(&mut report, cluster);
         nodes::racks(&mut report);
+        data::disk_limits(&mut report, cluster);
         data::moves(&mut report, cluster);
         data::transactions(&mut report, cluster, now_ms() - probe.transaction_age_ms);
         data::groups(&mut report, cluster);

@@ -82,3 +82,8 @@ pub(crate) fn of_all_nodes(
     }
     Ok(reports)
 }
+
+/// Returns the node's id with the name and the value of each named figure of its report.
+pub(crate) fn named_figures(report: &NodeReport) -> impl Iterator<Item = (i32, &str, i64)> {
+    report.balancer.iter().map(|figure| (report.node_id, figure.name.as_str(), figure.value))
+}

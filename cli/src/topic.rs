@@ -27,6 +27,7 @@ use super::offsets::{EARLIEST, LATEST, available_offsets};
 use super::output::{self, objects, table};
 use super::partition::reassign;
 use super::placement::moves::{Execution, Wait};
+use super::placement::usage::disk_limit_json;
 use super::selector::indexes;
 use super::settings::KnownSettings;
 use super::{Common, key_value};
@@ -363,6 +364,9 @@ impl Describe {
         if !output.is_json() {
             output::line(&format!("{}{}", headline(name, &topic, &configs), total.summary()))?;
             output::line(&table(&columns, &rows))?;
+            if let Some(limit) = &contents.disk_limit {
+                output::line(&format!("retention by disk: {limit} decides"))?;
+            }
             return Ok(None);
         }
         Ok(Some(json!({
@@ -375,6 +379,7 @@ impl Describe {
             "size_bytes": total.bytes,
             "oldest_timestamp": total.oldest_ms,
             "saved_bytes": total.saved_bytes,
+            "disk_limit": contents.disk_limit.as_ref().map(disk_limit_json),
         })))
     }
 }

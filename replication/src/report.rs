@@ -26,7 +26,7 @@ pub enum Condition {
     Damaged = 5,
     /// The partition's tier is read-only, and the replica has its whole log on disk.
     Downloaded = 6,
-    /// The replica's disk lacks room that other replicas have, so it should not lead.
+    /// An earlier version wants to follow, so that it can shorten the replica. The controller ignores this.
     ShortOfSpace = 7,
     /// The replica has deleted records that its partition keeps, so it leads only as the last resort.
     Shortened = 8,

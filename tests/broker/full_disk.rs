@@ -458,7 +458,7 @@ fn voters_without_a_free_block_restart_elect_a_leader_and_delete_a_topic() {
 }
 
 #[test]
-fn retention_by_disk_runs_on_each_replica_and_names_the_groups_that_missed_records() {
+fn retention_by_disk_names_the_fullest_disk_and_the_groups_that_missed_records() {
     // Node 3 coordinates one of the groups, and has no replica. The follower's disk is the fuller one.
     let Some(cluster) = Cluster::start(&[1, 2]) else { return };
     let first = &cluster.nodes[0];
@@ -475,9 +475,12 @@ fn retention_by_disk_runs_on_each_replica_and_names_the_groups_that_missed_recor
         replicas::produce(first.address, &numbered_batch(round * RECORDS));
     }
 
-    for node in &cluster.nodes[..2] {
-        node.wait_for_log("deleted records because the disk has reached");
-        assert!(node.metric("millrace_retention_disk_deleted_bytes_total") > 0);
+    first.wait_for_log("deleted records because the disk has reached");
+    assert!(first.metric("millrace_retention_disk_deleted_bytes_total") > 0);
+    cluster.nodes[1].wait_for_log("deleted records because the leader has deleted them");
+    for command in ["doctor", "topic describe placed"] {
+        let output = String::from_utf8(cli(first, command).stdout).unwrap();
+        assert!(output.contains("retention by disk: the disk of"), "{output}");
     }
     for group in groups {
         let line = format!("records were deleted before group {group} had read them");

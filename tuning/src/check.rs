@@ -18,6 +18,7 @@ use crate::finding::Finding;
 use crate::host::Host;
 use crate::probe::Probe;
 
+pub use container::cpu_quota;
 pub use kernel::Kernel;
 pub use storage::Space;
 

@@ -33,7 +33,8 @@ mod workload;
 
 pub use activity::{DiskActivity, ThreadTimes, disk_activity, thread_times};
 pub use check::{
-    Kernel, LocatedFinding, Space, check, check_directories, check_here, existing_ancestor,
+    Kernel, LocatedFinding, Space, check, check_directories, check_here, cpu_quota,
+    existing_ancestor,
 };
 pub use finding::{Change, Finding, Grade, Role};
 pub use grid::{Graded, grade};

@@ -13,6 +13,7 @@ use millrace_net::messages::api_versions::{DirMoveReport, MemberReport};
 
 use crate::metrics::backpressure::Resource;
 use crate::metrics::cluster::ClusterView;
+use crate::metrics::disks::WaitingCopy;
 use crate::metrics::errors::ErrorCounts;
 use crate::metrics::findings::ReplicaFault;
 use crate::metrics::group_lag::GroupLags;
@@ -151,6 +152,8 @@ macro_rules! counters {
             pub(crate) receiving_from: Published<Vec<SocketAddr>>,
             /// The replicas that fail a check.
             pub replica_faults: Published<Vec<ReplicaFault>>,
+            /// The replicas for which their disk is too small.
+            pub(crate) waiting_copies: Published<Vec<WaitingCopy>>,
             /// The moves between log directories.
             pub dir_moves: Published<Vec<DirMoveReport>>,
             /// This shard's part of each mirror.
@@ -192,6 +195,7 @@ macro_rules! counters {
                     new_producer_ids: Published::default(),
                     receiving_from: Published::default(),
                     replica_faults: Published::default(),
+                    waiting_copies: Published::default(),
                     dir_moves: Published::default(),
                     mirrors: Published::default(),
                     quota_use: Published::default(),
@@ -308,10 +312,12 @@ counters! {
     Counter retention_disk_unread_records,
     /// Disks that retention by disk cannot bring below its percentage.
     Gauge retention_disk_blocked,
-    /// Replicas that have deleted their oldest records for lack of room, while other replicas keep them.
+    /// Replicas whose oldest records an earlier version has deleted for lack of room, while other replicas keep them.
     Gauge replicas_shortened,
     /// Replicas that are moving to this broker and wait for room on its disk.
     Gauge replicas_awaiting_room,
+    /// Replicas that have not been in sync on their disk, and stay out of the ISR because it is too small.
+    Gauge copies_awaiting_room,
     /// Directories named `*-stray`, which occupy space but are not served.
     Gauge stray_directories,
     /// 1 if the node's clock differs from those of the other nodes, or has made an unconfirmed step.

@@ -173,7 +173,7 @@ pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
         partitions: Vec::new(),
     };
     let open = open.map(|summary| finding(Check::UnauthenticatedListener, summary));
-    let clock = setup.shared.limits.clocks.source().problem();
+    let clock = setup.shared.limits.clocks.time().problem();
     let clock = clock.map(|summary| finding(Check::ClockSkewed, summary));
     let memory = high_memory(setup).map(|summary| finding(Check::MemoryHigh, summary));
     let disks = disks.into_iter().map(|summary| finding(Check::DiskFilling, summary));

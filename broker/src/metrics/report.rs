@@ -11,13 +11,13 @@ use millrace_net::messages::api_versions::{
 use crate::metrics::counters::Counters;
 use crate::metrics::group_lag::GroupLag;
 use crate::metrics::topics::TopicShare;
-use crate::metrics::{details, findings, host, savings, usage};
+use crate::metrics::{details, disks, findings, host, savings, usage};
 use crate::setup::Setup;
 
 /// Selects the contents of a report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReportKind {
-    /// The node's problems, and what its compressed segments save.
+    /// The node's problems, what its compressed segments save, and how full its disks are.
     Health,
     /// Its problems, and the figures of its disks, replicas and groups.
     #[default]
@@ -74,12 +74,17 @@ fn health(setup: &Setup, shards: &[&Counters]) -> NodeReport {
     let serving: u64 = shards.iter().map(|shard| shard.serving.get()).sum();
     let expiry_ms = setup.certificate_expiries().values().map(|expiry| expiry.0).min();
 
+    let mut figures = [savings::figures(shards), disks::figures(setup, shards)].concat();
+    figures.sort_by(|a, b| a.name.cmp(&b.name));
+    let findings =
+        [findings::of_node(shards), disks::findings(setup, shards), findings::risks(setup, shards)];
+
     NodeReport {
         is_serving: serving == u64::from(setup.shards),
         certificate_expiry_ms: expiry_ms.unwrap_or(-1),
         faults: findings::faults(shards).map(|(_, summary)| summary).collect(),
-        findings: [findings::of_node(shards), findings::risks(setup, shards)].concat(),
-        balancer: savings::figures(shards),
+        findings: findings.concat(),
+        balancer: figures,
         ..NodeReport::default()
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use millrace_io::Mono;
+use millrace_tuning::{Host, cpu_quota};
 use millrace_uring::{ShardMonitor, sys};
 use tracing::info;
 
@@ -52,7 +53,7 @@ impl Totals {
         })
     }
 
-    fn since(&self, earlier: &Self, quota_cpus: usize) -> CpuSample {
+    fn since(&self, earlier: &Self, usable_millicpus: u64) -> CpuSample {
         let shards = self.shards_ns.iter().zip(&earlier.shards_ns);
         let used_ns = shards.map(|(total, earlier)| total.saturating_sub(*earlier));
         let idle_ns = match (self.idle_ns, earlier.idle_ns) {
@@ -61,14 +62,14 @@ impl Totals {
         };
 
         // A sandbox may deny the affinity mask.
-        let usable_cpus =
-            if self.cpus.is_empty() { quota_cpus } else { quota_cpus.min(self.cpus.len()) };
+        let allowed_millicpus =
+            if self.cpus.is_empty() { u64::MAX } else { self.cpus.len() as u64 * 1_000 };
         CpuSample {
             elapsed_ns: self.at.since(earlier.at),
             shards: self.shards_ns.len() as u64,
             allowed_cpus: self.cpus.len() as u64,
             idle_ns,
-            usable_cpus: usable_cpus.max(1) as u64,
+            usable_millicpus: usable_millicpus.min(allowed_millicpus),
             process_ns: self.process_ns.saturating_sub(earlier.process_ns),
             shards_ns: used_ns.clone().sum(),
             busiest_shard_ns: used_ns.max().unwrap_or(0),
@@ -92,24 +93,26 @@ fn idle_ns(stat: &str, cpus: &[usize]) -> Option<u64> {
     (ticks.len() == cpus.len() && total > 0).then(|| total.wrapping_mul(TICK_NS))
 }
 
-/// Starts the thread, which ends with the shards. `quota_cpus` is the number of CPUs whose time the
-/// process may use.
-pub(super) fn start(
-    setup: &Arc<Setup>,
-    shards: Vec<ShardMonitor>,
-    quota_cpus: usize,
-) -> io::Result<()> {
+/// Returns the CPU time that the process may use. `cpus` is that in whole CPUs, which rounds a quota.
+#[expect(clippy::cast_possible_truncation, reason = "a quota is far below the maximum")]
+fn usable_millicpus(host: &Host, cpus: usize) -> u64 {
+    cpu_quota(host).map_or(cpus as u64 * 1_000, |quota| (quota * 1_000.0) as u64).max(1)
+}
+
+/// Starts the thread, which ends with the shards. `cpus` is the number of CPUs whose time the process
+/// may use.
+pub(super) fn start(setup: &Arc<Setup>, shards: Vec<ShardMonitor>, cpus: usize) -> io::Result<()> {
     // CPU time cannot be compared with a clock that another process stops and advances.
     if std::env::var_os(env::CLOCK_FILE).is_some() {
         return Ok(());
     }
 
     let setup = Arc::clone(setup);
-    let run = move || run(&setup, &shards, quota_cpus);
+    let run = move || run(&setup, &shards, usable_millicpus(&Host::here(), cpus));
     thread::Builder::new().name("millrace-cpu".to_owned()).spawn(run).map(drop)
 }
 
-fn run(setup: &Setup, shards: &[ShardMonitor], quota_cpus: usize) {
+fn run(setup: &Setup, shards: &[ShardMonitor], usable_millicpus: u64) {
     let cpu = &setup.shared.limits.cpu;
     let Some(mut previous) = Totals::read(shards, false) else { return };
     let mut is_quiet = false;
@@ -124,7 +127,7 @@ fn run(setup: &Setup, shards: &[ShardMonitor], quota_cpus: usize) {
             INTERVAL_MS
         }));
         let Some(totals) = Totals::read(shards, !is_quiet) else { return };
-        let sample = totals.since(&previous, quota_cpus);
+        let sample = totals.since(&previous, usable_millicpus);
         let now = totals.at;
         previous = totals;
         is_quiet = sample.shards_ns < sample.elapsed_ns / QUIET_PARTS;

@@ -48,7 +48,7 @@ pub(crate) use startup_state::{
     Location, LogOffsets, MARKER_SHARD, StartupState, add_offsets, checkpoint_name,
     checkpointed_shard, other_replicas,
 };
-pub(crate) use tokens::{COMPRESSOR_OWNER, LOG_OWNER_BASE, TokenOwner};
+pub(crate) use tokens::{COMPRESSOR_OWNER, LOG_OWNER_BASE, SPACE_OWNER, TokenOwner};
 pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
 
 use std::collections::VecDeque;

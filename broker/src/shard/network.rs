@@ -22,6 +22,7 @@ mod node_traffic;
 mod peer_security;
 mod quota_use;
 mod quotas;
+mod receive_window;
 mod receiving;
 mod reply;
 mod scheduler;

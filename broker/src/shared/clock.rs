@@ -1,36 +1,25 @@
-//! Decides which time a node believes, so that one wrong clock expires nothing.
+//! Collects the evidence on a node's time, so that wrong clocks expire nothing.
 //!
 //! A clock is represented by its *offset*: wall-clock time minus this process's monotonic time, in
 //! milliseconds. NTP slews both alike, so the offset changes only when the clock is stepped.
-//!
-//! The first row that applies decides. The *reference* is the time that the node believed last.
-//!
-//! | Evidence | The time |
-//! | --- | --- |
-//! | Most of the compared clocks agree, and they are at least two | Theirs |
-//! | The system clock agrees with the reference | The system's |
-//! | Another node agrees with the reference | The reference |
-//! | The system clock is behind both the last write and another clock | The other |
-//! | Another node has an earlier time | Unknown |
-//! | There is no reference, and the other nodes have yet to respond | Unknown |
-//! | The clock has stepped forward, and the wait after that is not over | Unknown |
-//! | Otherwise | The system's |
+
+mod decision;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use millrace_io::{Mono, Now, WallMs};
 use millrace_replication::BrokerId;
 use tracing::{info, warn};
 
+pub(crate) use self::decision::Trust;
+use self::decision::{Clock, Evidence, TOLERANCE_MS, WAIT_MS_MAX, agree};
 use crate::logging::target;
 
-/// Two clocks agree if they differ by no more than this many milliseconds.
-const TOLERANCE_MS: u64 = 30_000;
 /// How long another node's time counts, and how long a starting node waits for one, in milliseconds.
 const SAMPLE_MS: u64 = 15_000;
-/// An unconfirmed step is accepted after as much time as it has skipped, or this many milliseconds.
-const STEP_WAIT_MS_MAX: u64 = 3_600_000;
+/// A starting node waits for the times of up to this many others.
+const AWAITED_PEERS: usize = 2;
 
 /// Returns the offset of the wall clock in `now`.
 #[inline]
@@ -38,35 +27,40 @@ pub(crate) const fn offset_ms(now: Now) -> i64 {
     now.wall.0.wrapping_sub((now.mono.0 / 1_000_000).cast_signed())
 }
 
-/// Which time the node uses.
+/// How far other credible times lie before and after the node's time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum TimeSource {
-    /// The node is starting, and has not compared its clock yet. Nothing expires.
-    #[default]
-    Unchecked,
-    /// The system clock is right.
-    System,
-    /// The system clock is this far ahead of the other nodes, whose time is used.
-    Peers { ahead_ms: i64 },
-    /// The system clock may be this far ahead. It is used, but nothing expires.
-    Doubted { ahead_ms: i64 },
+pub(crate) struct Uncertainty {
+    pub before_ms: i64,
+    pub after_ms: i64,
 }
 
-impl TimeSource {
+/// The result of an evaluation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NodeTime {
+    /// How far the system clock is ahead of the time that the node uses.
+    pub correction_ms: i64,
+    pub trust: Trust,
+    pub uncertainty: Uncertainty,
+    /// Whether the system clock has recently stepped, so that other nodes must not rely on it.
+    pub has_stepped: bool,
+}
+
+impl NodeTime {
     /// Describes what is wrong with the system clock, if anything.
     pub(crate) fn problem(self) -> Option<String> {
-        match self {
-            Self::Unchecked | Self::System => None,
-            Self::Peers { ahead_ms } => Some(format!(
+        match self.trust {
+            Trust::Unchecked => None,
+            _ if self.correction_ms != 0 => Some(format!(
                 "a clock that is {} s {} those of the other nodes, whose time it uses instead",
-                ahead_ms.unsigned_abs() / 1_000,
-                if ahead_ms > 0 { "ahead of" } else { "behind" },
+                self.correction_ms.unsigned_abs() / 1_000,
+                if self.correction_ms > 0 { "ahead of" } else { "behind" },
             )),
-            Self::Doubted { ahead_ms } => Some(format!(
+            Trust::Doubted { ahead_ms } => Some(format!(
                 "a clock that may be {} s ahead, so nothing expires by age; a step that no other \
                  node contradicts is accepted within an hour",
                 ahead_ms / 1_000
             )),
+            Trust::Trusted => None,
         }
     }
 }
@@ -76,94 +70,148 @@ impl TimeSource {
 pub(crate) enum OtherBrokers {
     None,
     AllFenced,
-    Running,
+    Running(usize),
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Evidence<'a> {
-    system: i64,
-    reference: Option<i64>,
-    peers: &'a [i64],
-    /// The offset at which it would now be the time of the last write before this process started.
-    stored: Option<i64>,
-    awaits_peers: bool,
-    /// The milliseconds since the system clock was last stepped.
-    steady_ms: u64,
-}
-
-const fn agree(a: i64, b: i64) -> bool {
-    a.abs_diff(b) <= TOLERANCE_MS
-}
-
-/// Implements the module's table.
-fn decide(evidence: Evidence<'_>) -> TimeSource {
-    let Evidence { system, reference, peers, stored, awaits_peers, steady_ms } = evidence;
-    let ahead_of = |offset: i64| system.saturating_sub(offset);
-
-    let clocks = || std::iter::once(system).chain(peers.iter().copied());
-    let is_majority = |offset: &i64| {
-        let count = clocks().filter(|other| agree(*offset, *other)).count();
-        count >= 2 && 2 * count > peers.len() + 1
-    };
-    let is_confirmed = |offset: &i64| clocks().any(|other| agree(*offset, other));
-    if let Some(offset) = clocks().find(is_majority).or_else(|| reference.filter(is_confirmed)) {
-        return if agree(system, offset) {
-            TimeSource::System
-        } else {
-            TimeSource::Peers { ahead_ms: ahead_of(offset) }
-        };
-    }
-
-    // A clock that is behind would stamp records and commits so that other nodes expire them.
-    let is_later = |offset: &i64| *offset > system && !agree(*offset, system);
-    if stored.as_ref().is_some_and(is_later)
-        && let Some(offset) = clocks().filter(is_later).min()
-    {
-        return TimeSource::Peers { ahead_ms: ahead_of(offset) };
-    }
-
-    if let Some(earliest) = clocks().min().filter(|earliest| !agree(*earliest, system)) {
-        return TimeSource::Doubted { ahead_ms: ahead_of(earliest) };
-    }
-    match reference.map(ahead_of) {
-        None if awaits_peers && peers.is_empty() => TimeSource::Unchecked,
-        Some(ahead_ms @ 1..) if steady_ms < ahead_ms.unsigned_abs().min(STEP_WAIT_MS_MAX) => {
-            TimeSource::Doubted { ahead_ms }
-        }
-        Some(_) | None => TimeSource::System,
-    }
+/// One reading of the system's clocks.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    now: Now,
+    /// The total time for which the host has been suspended, if that is known. Monotonic time omits it.
+    suspended_ms: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    source: TimeSource,
+    time: NodeTime,
+    previous: Option<Reading>,
     reference: Option<i64>,
     /// When the earlier process last wrote to a log.
     last_write: Option<WallMs>,
-    /// The system clock's offset, and since when it has had that.
-    steady: Option<(i64, Mono)>,
-    /// When all other brokers were last seen fenced.
+    /// When the node started or resumed.
+    running_since: Mono,
+    unsteady_until: Mono,
+    doubted_since: Option<Mono>,
+    /// When no other node could last have confirmed the clock.
     alone_at: Option<Mono>,
-    /// The offset of each other node, and when it was reported.
-    peers: BTreeMap<BrokerId, (i64, Mono)>,
+    /// The clock of each other node, and when it was reported.
+    peers: BTreeMap<BrokerId, (Clock, Mono)>,
 }
 
 impl State {
     fn drop_old_samples(&mut self, now: Mono) {
         self.peers.retain(|_, (_, reported_at)| reported_at.plus_ms(SAMPLE_MS) > now);
     }
+
+    /// Compares a reading with the previous one. Returns the size of a step between them.
+    fn on_reading(&mut self, reading: Reading) -> Option<i64> {
+        let now = reading.now.mono;
+        let Some(previous) = self.previous.replace(reading) else {
+            self.running_since = now;
+            return None;
+        };
+
+        let suspended_ms = reading.suspended_ms.zip(previous.suspended_ms);
+        let suspended_ms = suspended_ms.map_or(0, |(total, earlier)| total.saturating_sub(earlier));
+        let paused_ms = now.since(previous.now.mono) / 1_000_000 + suspended_ms;
+        let step_ms = offset_ms(reading.now).wrapping_sub(offset_ms(previous.now));
+        let jump_ms = paused_ms.max(step_ms.unsigned_abs());
+        if jump_ms > TOLERANCE_MS {
+            self.unsteady_until = self.unsteady_until.max(now.plus_ms(jump_ms.min(WAIT_MS_MAX)));
+        }
+
+        if paused_ms > TOLERANCE_MS {
+            // The monotonic clock may have jumped or stood still, so no earlier offset holds.
+            self.reference = None;
+            self.peers.clear();
+            self.running_since = now;
+            return None;
+        }
+        (!agree(step_ms, 0)).then_some(step_ms)
+    }
+
+    /// Whether a node without a reference should wait for further clocks. A running broker may never
+    /// send its time, but one that is down or has stepped has had no chance to confirm it.
+    fn awaits_peers(&mut self, now: Mono, others: OtherBrokers) -> bool {
+        let steady = self.peers.values().filter(|(clock, _)| clock.is_steady).count();
+        let expected = match others {
+            OtherBrokers::None => return false,
+            OtherBrokers::AllFenced => 1,
+            OtherBrokers::Running(count) => count.min(AWAITED_PEERS),
+        };
+        if steady == 0 && (others == OtherBrokers::AllFenced || !self.peers.is_empty()) {
+            self.alone_at = Some(now);
+        }
+
+        let since = self.alone_at.unwrap_or_default().max(self.running_since);
+        steady < expected
+            && now < since.plus_ms(SAMPLE_MS)
+            && now < self.running_since.plus_ms(WAIT_MS_MAX)
+    }
+
+    fn decide(&mut self, now: Now, others: OtherBrokers) -> NodeTime {
+        // A node that is cut off from its peers keeps their last times, because offsets do not age.
+        if others == OtherBrokers::None {
+            self.drop_old_samples(now.mono);
+        }
+
+        let system = offset_ms(now);
+        let is_steady = now.mono >= self.unsteady_until
+            || self.reference.is_some_and(|reference| agree(reference, system));
+        let peers: Vec<Clock> = self.peers.values().map(|(clock, _)| *clock).collect();
+        let evidence = Evidence {
+            own: Clock { offset: system, is_steady },
+            peers: &peers,
+            reference: self.reference,
+            stored: self.last_write.map(|wall| offset_ms(Now { wall, ..now })),
+            awaits_peers: self.awaits_peers(now.mono, others),
+            doubted_ms: self.doubted_since.map_or(0, |since| now.mono.since(since) / 1_000_000),
+        };
+
+        let (offset, trust) = evidence.decide();
+        let offset = if agree(offset, system) { system } else { offset };
+        if trust == Trust::Trusted && evidence.supports(offset) {
+            self.reference = Some(offset);
+        }
+        if matches!(trust, Trust::Doubted { .. }) {
+            self.doubted_since.get_or_insert(now.mono);
+        } else {
+            self.doubted_since = None;
+        }
+
+        // The distances are rounded, so that they stay the same from one evaluation to the next.
+        let unit = TOLERANCE_MS.cast_signed();
+        let distances =
+            || evidence.credible_offsets().map(|other| other.saturating_sub(offset) / unit * unit);
+        let widened =
+            |ms: Option<i64>| ms.filter(|ms| *ms > 0).map_or(0, |ms| ms.saturating_add(unit));
+        let uncertainty = Uncertainty {
+            before_ms: widened(distances().min().map(i64::saturating_neg)),
+            after_ms: widened(distances().max()),
+        };
+        NodeTime {
+            correction_ms: system.saturating_sub(offset),
+            trust,
+            uncertainty,
+            has_stepped: !is_steady,
+        }
+    }
 }
 
 /// What the shards of a node know about its clock and those of other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Clocks(Mutex<State>);
+pub(crate) struct Clocks {
+    state: Mutex<State>,
+    /// Returns the total milliseconds for which the host has been suspended.
+    pub(crate) suspended_ms: OnceLock<fn() -> u64>,
+}
 
 impl Clocks {
     /// Records another node's wall-clock time, paired with this node's monotonic time.
-    pub(crate) fn record_peer(&self, node: BrokerId, time: Now) {
+    pub(crate) fn record_peer(&self, node: BrokerId, time: Now, is_steady: bool) {
         let mut state = self.lock();
         state.drop_old_samples(time.mono);
-        state.peers.insert(node, (offset_ms(time), time.mono));
+        state.peers.insert(node, (Clock { offset: offset_ms(time), is_steady }, time.mono));
     }
 
     /// Records when the earlier process wrote to a log. The present is no earlier.
@@ -173,98 +221,110 @@ impl Clocks {
     }
 
     /// Returns the result of the last evaluation.
-    pub(crate) fn source(&self) -> TimeSource {
-        self.lock().source
+    pub(crate) fn time(&self) -> NodeTime {
+        self.lock().time
     }
 
     /// Evaluates a reading of the system's clocks, and logs a change of the result.
-    pub(crate) fn evaluate(&self, now: Now, others: OtherBrokers) -> TimeSource {
-        let has_peers = others != OtherBrokers::None;
-        let system = offset_ms(now);
+    pub(crate) fn evaluate(&self, now: Now, others: OtherBrokers) -> NodeTime {
+        let suspended_ms = self.suspended_ms.get().map(|read| read());
+        self.evaluate_reading(Reading { now, suspended_ms }, others)
+    }
+
+    fn evaluate_reading(&self, reading: Reading, others: OtherBrokers) -> NodeTime {
         let mut state = self.lock();
-        // A node that is cut off from its peers keeps their last times, because offsets do not age.
-        if !has_peers {
-            state.drop_old_samples(now.mono);
+        if let Some(latest) = state.previous.filter(|latest| latest.now.mono > reading.now.mono) {
+            // Another shard has read the clocks later, perhaps after a step.
+            let is_same = agree(offset_ms(latest.now), offset_ms(reading.now))
+                && latest.now.mono.since(reading.now.mono) / 1_000_000 <= TOLERANCE_MS;
+            return if is_same { state.time } else { NodeTime::default() };
         }
-        let before_step = state.steady.take_if(|(offset, _)| !agree(*offset, system));
-        let (_, steady_since) = *state.steady.get_or_insert((system, now.mono));
 
-        // A running broker may never send its time, but one that is down has had no chance to.
-        let is_newly_alone =
-            others == OtherBrokers::AllFenced && state.alone_at.replace(now.mono).is_none();
-        let awaits_until =
-            state.alone_at.unwrap_or(steady_since).max(steady_since).plus_ms(SAMPLE_MS);
-
-        let steady_ms = now.mono.since(steady_since) / 1_000_000;
-        let peers: Vec<i64> = state.peers.values().map(|(offset, _)| *offset).collect();
-        let source = decide(Evidence {
-            system,
-            reference: state.reference,
-            peers: &peers,
-            stored: state.last_write.map(|wall| offset_ms(Now { wall, ..now })),
-            awaits_peers: has_peers && now.mono < awaits_until && steady_ms < STEP_WAIT_MS_MAX,
-            steady_ms,
-        });
-
-        match source {
-            TimeSource::System => state.reference = Some(system),
-            TimeSource::Peers { ahead_ms } => {
-                state.reference = Some(system.saturating_sub(ahead_ms));
-            }
-            TimeSource::Unchecked | TimeSource::Doubted { .. } => {}
-        }
-        let previous = std::mem::replace(&mut state.source, source);
+        let step_ms = state.on_reading(reading);
+        let was_alone = state.alone_at.is_some();
+        let time = state.decide(reading.now, others);
+        let is_newly_alone = !was_alone && state.alone_at.is_some();
+        let previous = std::mem::replace(&mut state.time, time);
         drop(state);
 
-        log_change(previous, source);
-        // An earlier time expires nothing, so a step back is accepted at once.
-        if let Some((earlier, _)) = before_step
-            && (previous, source) == (TimeSource::System, TimeSource::System)
-        {
-            let seconds = system.saturating_sub(earlier) / 1_000;
-            warn!(target: target::CLUSTER, event = "clock_stepped", "this node's clock has stepped by {seconds} s");
-        }
-        if is_newly_alone && source == TimeSource::Unchecked {
+        let is_resumed = previous.trust != Trust::Unchecked;
+        if time.trust == Trust::Unchecked && (is_newly_alone || is_resumed) {
             info!(
                 target: target::CLUSTER,
-                "nothing expires by age until another node has confirmed this node's clock, or for an hour"
+                "this node has started or was paused, so nothing expires by age until another node \
+                 has confirmed its clock, or for up to an hour"
             );
         }
-        source
+        log_change(previous, time, step_ms);
+        time
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn log_change(previous: TimeSource, source: TimeSource) {
-    if std::mem::discriminant(&previous) == std::mem::discriminant(&source) {
-        return;
-    }
-
-    if let Some(problem) = source.problem() {
-        warn!(target: target::CLUSTER, event = "clock_skewed", "this node has {problem}");
-    } else if previous != TimeSource::Unchecked {
-        info!(target: target::CLUSTER, event = "clock_accepted", "this node trusts its clock again");
+fn log_change(previous: NodeTime, time: NodeTime, step_ms: Option<i64>) {
+    let is_same_kind = (previous.correction_ms == 0) == (time.correction_ms == 0);
+    match (previous.problem(), time.problem(), step_ms) {
+        (Some(_), Some(_), _) if is_same_kind => {}
+        (_, Some(problem), _) => {
+            warn!(target: target::CLUSTER, event = "clock_skewed", "this node has {problem}");
+        }
+        (Some(_), None, _) if time.trust == Trust::Trusted => {
+            info!(target: target::CLUSTER, event = "clock_accepted", "this node trusts its clock again");
+        }
+        // An earlier time expires nothing, so a step back is used at once.
+        (None, None, Some(step_ms)) => {
+            let seconds = step_ms / 1_000;
+            warn!(target: target::CLUSTER, event = "clock_stepped", "this node's clock has stepped by {seconds} s");
+        }
+        (_, None, _) => {}
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::ops::RangeInclusive;
     use std::sync::mpsc::{Sender, channel};
 
     use tracing::{Event, Subscriber};
     use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
-    use super::TimeSource::{Doubted, Peers, System, Unchecked};
+    use super::Trust::{Doubted, Trusted, Unchecked};
     use super::*;
     use crate::logging::Record;
 
     const DAY: i64 = 86_400_000;
+    const RUNNING: OtherBrokers = OtherBrokers::Running(2);
 
     fn at(ms: i64, offset: i64) -> Now {
         Now { mono: Mono(0).plus_ms(ms.unsigned_abs()), wall: WallMs(ms + offset) }
+    }
+
+    /// Evaluates the clocks each second of a range, and returns the last result.
+    fn run(
+        clocks: &Clocks,
+        seconds: RangeInclusive<i64>,
+        offset: i64,
+        others: OtherBrokers,
+    ) -> NodeTime {
+        let mut time = NodeTime::default();
+        for second in seconds {
+            time = clocks.evaluate(at(second * 1_000, offset), others);
+        }
+        time
+    }
+
+    /// Returns the clocks of a node that has agreed with two others until second 1.
+    fn in_cluster() -> Clocks {
+        let clocks = Clocks::default();
+        clocks.suspended_ms.get_or_init(|| || 0);
+        for node in [2, 3] {
+            clocks.record_peer(BrokerId(node), at(0, 0), true);
+        }
+        assert_eq!(run(&clocks, 0..=1, 0, RUNNING).trust, Trusted);
+        clocks
     }
 
     struct LogLines(Sender<String>);
@@ -285,86 +345,73 @@ mod tests {
         let clocks = Clocks::default();
         let doubted = Doubted { ahead_ms: DAY };
 
-        for (ms, offset, source, expected) in [
-            (0, DAY, System, None),
-            (1_000, DAY - 30_000, System, None),
-            (2_000, 0, System, Some(("WARN", "stepped by -86400 s event=clock_stepped"))),
-            (3_000, 0, System, None),
-            (4_000, DAY, doubted, Some(("WARN", "event=clock_skewed"))),
-            (3_603_999, DAY, doubted, None),
-            (3_604_000, DAY, System, Some(("INFO", "event=clock_accepted"))),
+        for (seconds, offset, trust, expected) in [
+            (0..=0, DAY, Trusted, None),
+            (1..=1, DAY - 30_000, Trusted, None),
+            (2..=2, 0, Trusted, Some(("WARN", "stepped by -86370 s event=clock_stepped"))),
+            (3..=3_999, 0, Trusted, None),
+            (4_000..=4_000, DAY, doubted, Some(("WARN", "event=clock_skewed"))),
+            (4_001..=7_599, DAY, doubted, None),
+            (7_600..=7_600, DAY, Trusted, Some(("INFO", "event=clock_accepted"))),
         ] {
-            assert_eq!(clocks.evaluate(at(ms, offset), OtherBrokers::None), source, "at {ms} ms");
+            assert_eq!(
+                run(&clocks, seconds.clone(), offset, OtherBrokers::None).trust,
+                trust,
+                "{seconds:?}"
+            );
 
             if let Some((level, ending)) = expected {
                 let line = lines.try_recv().unwrap();
                 assert!(line.starts_with(level) && line.ends_with(ending), "{line}");
             }
-            assert_eq!(lines.try_recv().ok(), None, "at {ms} ms");
+            assert_eq!(lines.try_recv().ok(), None, "{seconds:?}");
         }
     }
 
     #[test]
     fn a_node_that_starts_first_waits_for_the_clock_of_another() {
         let clocks = Clocks::default();
+        let one = OtherBrokers::Running(1);
+        assert_eq!(run(&clocks, 0..=600, DAY, OtherBrokers::AllFenced).trust, Unchecked);
+        assert_eq!(run(&clocks, 601..=601, DAY, one).trust, Unchecked);
 
-        assert_eq!(clocks.evaluate(at(0, DAY), OtherBrokers::AllFenced), Unchecked);
-        assert_eq!(clocks.evaluate(at(600_000, DAY), OtherBrokers::AllFenced), Unchecked);
-        assert_eq!(clocks.evaluate(at(601_000, DAY), OtherBrokers::Running), Unchecked);
-        clocks.record_peer(BrokerId(2), at(602_000, 0));
-        assert_eq!(
-            clocks.evaluate(at(9_000_000, DAY), OtherBrokers::Running),
-            Doubted { ahead_ms: DAY }
-        );
+        clocks.record_peer(BrokerId(2), at(602_000, 0), true);
+        assert_eq!(run(&clocks, 602..=4_201, DAY, one).trust, Doubted { ahead_ms: DAY });
+
+        let time = run(&clocks, 4_202..=4_203, DAY, one);
+        assert_eq!((time.trust, time.correction_ms), (Trusted, DAY), "the earlier time stays");
     }
 
     #[test]
-    fn the_majority_decides_and_the_reference_breaks_a_tie() {
-        for (system, reference, peers, expected) in [
-            (0, None, &[5, DAY][..], System),
-            (DAY, None, &[0, 5], Peers { ahead_ms: DAY }),
-            (-DAY, Some(-DAY), &[0, 5], Peers { ahead_ms: -DAY }),
-            (DAY, Some(0), &[DAY, 0], System),
-            (0, Some(0), &[-DAY], System),
-            (DAY, Some(0), &[0], Peers { ahead_ms: DAY }),
-            (DAY, None, &[0], Doubted { ahead_ms: DAY }),
-            (0, None, &[DAY], System),
-            (DAY, None, &[], Unchecked),
-        ] {
-            let evidence =
-                Evidence { system, reference, peers, awaits_peers: true, ..Evidence::default() };
-            assert_eq!(decide(evidence), expected, "{evidence:?}");
-        }
+    fn a_node_that_starts_beside_stepped_clocks_waits_for_them() {
+        let clocks = Clocks::default();
+        clocks.record_peer(BrokerId(2), at(0, DAY), false);
+
+        assert_eq!(run(&clocks, 0..=3_599, DAY, RUNNING).trust, Unchecked);
+        assert_eq!(run(&clocks, 3_600..=3_600, DAY, RUNNING).trust, Trusted);
     }
 
     #[test]
-    fn a_single_node_waits_only_after_a_large_step_forward() {
-        for (system, reference, steady_ms, expected) in [
-            (DAY, None, 0, System),
-            (20_000, Some(0), 0, System),
-            (-DAY, Some(0), 0, System),
-            (60_000, Some(0), 59_000, Doubted { ahead_ms: 60_000 }),
-            (60_000, Some(0), 60_000, System),
-            (DAY, Some(0), STEP_WAIT_MS_MAX - 1, Doubted { ahead_ms: DAY }),
-            (DAY, Some(0), STEP_WAIT_MS_MAX, System),
-        ] {
-            let evidence = Evidence { system, reference, steady_ms, ..Evidence::default() };
-            assert_eq!(decide(evidence), expected, "{evidence:?}");
-        }
+    fn clocks_that_jump_together_expire_nothing_until_they_are_compared() {
+        let clocks = in_cluster();
+        let later = DAY / 1_000;
+        assert_eq!(run(&clocks, later..=later + 60, 0, RUNNING).trust, Unchecked);
+
+        clocks.record_peer(BrokerId(2), at(DAY + 61_000, -DAY), true);
+        let time = run(&clocks, later + 61..=later + 61, 0, RUNNING);
+        assert_eq!((time.trust, time.correction_ms), (Trusted, DAY));
     }
 
     #[test]
-    fn the_stored_records_show_which_of_two_clocks_is_behind() {
-        for (system, peer, expected) in [
-            (-DAY, 0, Peers { ahead_ms: -DAY }),
-            (-2 * DAY, -DAY, Peers { ahead_ms: -DAY }),
-            (0, DAY, System),
-            (DAY, 0, Doubted { ahead_ms: DAY }),
-            (-DAY, -DAY, System),
-        ] {
-            let evidence =
-                Evidence { system, peers: &[peer], stored: Some(-60_000), ..Evidence::default() };
-            assert_eq!(decide(evidence), expected, "{evidence:?}");
+    fn a_suspend_makes_the_earlier_times_of_other_nodes_void() {
+        for (suspended_ms, correction_ms, trust) in [(DAY, 0, Unchecked), (0, DAY, Trusted)] {
+            let reading =
+                Reading { now: at(2_000, DAY), suspended_ms: Some(suspended_ms.unsigned_abs()) };
+            let time = in_cluster().evaluate_reading(reading, RUNNING);
+
+            assert_eq!((time.correction_ms, time.trust), (correction_ms, trust));
+            assert!(time.uncertainty.after_ms >= correction_ms, "the system's time is valid");
+            assert!(time.has_stepped);
         }
     }
 }

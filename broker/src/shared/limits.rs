@@ -1,17 +1,20 @@
 //! The limits that the shards of a node use together, so that one shard can use all of a limit.
 
 mod compression;
+mod disks;
 mod in_flight;
 mod incoming;
 mod share_sessions;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use millrace_io::budget::Budget;
 use millrace_io::rate::RateLimiter;
 use millrace_net::quota::SharedRates;
 
 use self::compression::SharedCompression;
+pub(crate) use self::disks::DiskHistory;
+use self::disks::Disks;
 pub(crate) use self::in_flight::{NodeRequests, ShardRequests};
 use self::incoming::IncomingReplicas;
 pub(crate) use self::share_sessions::{SessionStripes, ShareSessions};
@@ -28,6 +31,8 @@ pub struct SharedLimits {
     pub(crate) clocks: Clocks,
     /// Whether the node is short of CPU time.
     pub cpu: CpuSaturation,
+    /// What retention by disk knows about the disks.
+    pub(crate) disks: Disks,
     /// The disk space that moves from other brokers still need.
     pub(crate) incoming: IncomingReplicas,
     /// The key maps of running compactions. The shards set its size as they read the settings.
@@ -38,6 +43,8 @@ pub struct SharedLimits {
     pub(crate) share_sessions: SessionStripes,
     /// The requests without a response.
     pub(crate) requests: Arc<NodeRequests>,
+    /// Whether the kernel lets a socket's receive buffer become large again after a limit.
+    pub(crate) can_enlarge_receive_buffers: OnceLock<bool>,
     /// What each client has recently used of its quotas.
     pub(crate) client_rates: SharedRates,
     /// The reads and writes of throttled compactions.
@@ -57,11 +64,13 @@ impl Default for SharedLimits {
         Self {
             clocks: Clocks::default(),
             cpu: CpuSaturation::default(),
+            disks: Disks::default(),
             incoming: IncomingReplicas::default(),
             key_maps: Budget::new(0),
             session_slots: Budget::new(0),
             share_sessions: SessionStripes::default(),
             requests: Arc::default(),
+            can_enlarge_receive_buffers: OnceLock::new(),
             client_rates: SharedRates::default(),
             compaction_rate: RateLimiter::with_burst(BURST_MS),
             move_rate: RateLimiter::with_burst(BURST_MS),

@@ -14,6 +14,9 @@ const RELIEVED_PERMILLE: u64 = 750;
 /// Shards that use less of their CPUs would gain little, however busy other threads keep those.
 const OWN_PERMILLE_MIN: u64 = 60;
 
+/// One CPU, in thousandths.
+const CPU: u64 = 1_000;
+
 /// The use of CPU time during one interval.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CpuSample {
@@ -22,28 +25,30 @@ pub(crate) struct CpuSample {
     /// The number of CPUs in the affinity mask, and how long they were idle together if that is known.
     pub allowed_cpus: u64,
     pub idle_ns: Option<u64>,
-    /// The number of CPUs whose time the process may use, which a quota may reduce.
-    pub usable_cpus: u64,
+    /// The thousandths of a CPU that the process may use, which a quota may reduce.
+    pub usable_millicpus: u64,
     pub process_ns: u64,
     pub shards_ns: u64,
     pub busiest_shard_ns: u64,
 }
 
 impl CpuSample {
-    /// Returns the part of the time of `cpus` that `ns` is.
-    fn permille(&self, ns: u64, cpus: u64) -> u64 {
-        ns / (self.elapsed_ns * cpus / 1_000).max(1)
+    /// Returns the part of the time of so many thousandths of a CPU that `ns` is.
+    fn permille(&self, ns: u64, millicpus: u64) -> u64 {
+        ns / (self.elapsed_ns / 1_000).saturating_mul(millicpus).div_ceil(CPU).max(1)
     }
 
     /// Returns the utilization of whatever limits the shards first: a thread, the quota or the CPUs.
     fn utilization_permille(&self) -> u64 {
-        let of_thread = self.permille(self.busiest_shard_ns, 1);
-        if self.permille(self.shards_ns, self.shards.min(self.usable_cpus)) < OWN_PERMILLE_MIN {
+        let of_thread = self.permille(self.busiest_shard_ns, CPU);
+        if self.permille(self.shards_ns, (self.shards * CPU).min(self.usable_millicpus))
+            < OWN_PERMILLE_MIN
+        {
             return of_thread;
         }
 
-        let of_quota = self.permille(self.process_ns, self.usable_cpus);
-        let idle = self.idle_ns.map_or(1_000, |ns| self.permille(ns, self.allowed_cpus));
+        let of_quota = self.permille(self.process_ns, self.usable_millicpus);
+        let idle = self.idle_ns.map_or(1_000, |ns| self.permille(ns, self.allowed_cpus * CPU));
         of_thread.max(of_quota).max(1_000_u64.saturating_sub(idle))
     }
 
@@ -56,7 +61,7 @@ impl CpuSample {
     /// otherwise lose a time slice to another process, or waste a system call.
     pub(crate) fn is_oversubscribed(&self) -> bool {
         (1..self.shards).contains(&self.allowed_cpus)
-            && self.permille(self.process_ns, self.allowed_cpus) >= SATURATED_PERMILLE
+            && self.permille(self.process_ns, self.allowed_cpus * CPU) >= SATURATED_PERMILLE
     }
 }
 
@@ -108,7 +113,7 @@ mod tests {
             shards,
             allowed_cpus: 4,
             idle_ns: Some(idle * MS),
-            usable_cpus: 4,
+            usable_millicpus: 4_000,
             process_ns: process * MS,
             shards_ns: all_shards * MS,
             busiest_shard_ns: busiest * MS,
@@ -117,12 +122,17 @@ mod tests {
 
     #[test]
     fn a_node_is_saturated_if_its_shards_lack_cpu_time() {
-        let with_quota = CpuSample { usable_cpus: 2, ..sample(4, [210, 190, 180, 50]) };
+        let with_quota = |usable_millicpus, used| CpuSample {
+            usable_millicpus,
+            ..sample(4, [400 - used, used, used, used / 4])
+        };
         let without_proc = CpuSample { idle_ns: None, ..sample(4, [0, 130, 120, 30]) };
         let cases = [
             ("half of the CPUs are idle", sample(4, [200, 200, 180, 50]), false),
             ("one shard is busy", sample(4, [290, 110, 100, 95]), true),
-            ("the quota is used up", with_quota, true),
+            ("the quota is used up", with_quota(2_000, 190), true),
+            ("a quota of half a CPU is used up", with_quota(500, 48), true),
+            ("a third of a quota of 1.5 CPUs is left", with_quota(1_500, 100), false),
             ("other processes take the rest", sample(4, [10, 130, 120, 30]), true),
             ("the idle time is unknown", without_proc, false),
             ("other processes take nearly all", sample(4, [0, 20, 20, 5]), false),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use millrace_checks::Check;
+use millrace_checks::disks::DiskLimit;
 use millrace_checks::rules::{self, PartitionState};
 use millrace_replication::controller::is_internal_topic;
 use millrace_text::format_timestamp;
@@ -12,6 +13,7 @@ use super::report::Report;
 use super::snapshot::ClusterState;
 use crate::config::min_isr;
 use crate::group::overtaken::{self, LogStarts};
+use crate::node_report::named_figures;
 use crate::placement::throttle::REPLICAS;
 use crate::transaction::producers::OpenTransaction;
 
@@ -23,7 +25,6 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
     let rack = |id: &i32| cluster.brokers.get(id)?.rack.as_deref();
     let has_racks = cluster.brokers.keys().filter_map(rack).collect::<BTreeSet<_>>().len() > 1;
     let has_several_nodes = cluster.has_several_nodes();
-    let shortened = brokers_with_shortened_replicas(cluster);
     let mut reported_topics = BTreeSet::new();
 
     // The text shows only the first subjects, so the users' topics come first.
@@ -45,10 +46,7 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
             // Without a controller, the metadata keeps naming a dead leader.
             has_leader: leader
                 .is_some_and(|broker| cluster.moves.is_ok() || cluster.reaches(broker)),
-            is_leader_preferred: moving.is_some()
-                || replicas.first().is_some_and(|first| {
-                    *first == partition.leader_id || shortened.contains(first)
-                }),
+            is_leader_preferred: moving.is_some() || replicas.first() == Some(&partition.leader_id),
             replicas: replicas.len(),
             in_sync: isr.len(),
             min_isr: settings.and_then(|settings| min_isr(settings.get(topic)?)).unwrap_or(1),
@@ -159,19 +157,17 @@ pub(super) fn overtaken_groups(report: &mut Report, cluster: &ClusterState) {
     }
 }
 
-/// An election cannot give these brokers their leaderships back, and their own finding says what can.
-fn brokers_with_shortened_replicas(cluster: &ClusterState) -> BTreeSet<i32> {
-    let shortened = cluster.brokers.iter().filter(|(_, broker)| {
-        let mut findings = broker.health.iter().flatten().flat_map(|health| &health.findings);
-        findings.any(|finding| Check::named(&finding.check) == Some(Check::ReplicaShortened))
-    });
-    shortened.map(|(id, _)| *id).collect()
+/// Names the disk that decides how long each topic is kept under retention by disk.
+pub(super) fn disk_limits(report: &mut Report, cluster: &ClusterState) {
+    let reports =
+        cluster.brokers.values().filter_map(|broker| broker.health.as_ref().ok()?.as_ref());
+    for (topic, limit) in DiskLimit::by_topic(reports.flat_map(named_figures)) {
+        report.disk_limits.entry(limit).or_default().push(topic);
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use millrace_net::messages::api_versions::{FindingReport, NodeReport};
-
     use super::*;
 
     /// Returns a cluster with one partition, which broker 2 leads although broker 1 is preferred.
@@ -183,21 +179,6 @@ mod tests {
         partition.replica_nodes = vec![1, 2, 3];
         partition.isr_nodes = isr.to_vec();
         cluster
-    }
-
-    #[test]
-    fn no_election_is_advised_for_a_shortened_preferred_replica() {
-        for (shortened, is_advised) in [(1, false), (3, true)] {
-            let check = Check::ReplicaShortened.name().to_owned();
-            let findings = vec![FindingReport { check, ..FindingReport::default() }];
-            let mut cluster = cluster_with_isr(&[1, 2, 3]);
-            cluster.brokers.get_mut(&shortened).unwrap().health =
-                Ok(Some(NodeReport { findings, ..NodeReport::default() }));
-
-            let mut report = Report::default();
-            partitions(&mut report, &cluster);
-            assert_eq!(report.json().to_string().contains("partition elect"), is_advised);
-        }
     }
 
     #[test]

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use millrace_checks::Check;
 use millrace_checks::failover::{FailoverCheck, REQUEST_NAME};
+use millrace_checks::{AnyCheck, Check};
 use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
 
-use super::check::AnyCheck;
 use super::report::Report;
 use super::snapshot::{ClusterState, Outcome};
 use crate::cluster::{Cluster, node_of};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_checks::{Check, Scope, rules};
+use millrace_checks::{AnyCheck, Check, Scope, rules};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, FindingReport, NodeReport};
 use millrace_text::format_timestamp;
 
@@ -43,8 +43,8 @@ pub(super) fn request(cluster: &mut Cluster) -> Outcome<Option<NodeReport>> {
 
 /// Reports the findings of each node, and names the nodes that sent none.
 pub(super) fn nodes(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
-    let mut checks = Check::ALL.to_vec();
-    checks.retain(|check| check.scope() == Scope::Node);
+    let mut checks: Vec<_> =
+        AnyCheck::shared().filter(|check| check.scope() == Scope::Node).collect();
 
     let registered = cluster.registered.iter().flatten().map(|broker| broker.broker_id);
     let voters = cluster.quorum.iter().flat_map(|quorum| &quorum.current_voters);
@@ -78,13 +78,16 @@ pub(super) fn nodes(report: &mut Report, cluster: &ClusterState, now_ms: i64) {
     add_findings(report, &reported);
 
     // The checks of disks and certificates also need a connection to the node.
-    checks.extend([
-        Check::LogDirOffline,
-        Check::DiskFull,
-        Check::DiskLow,
-        Check::CertificateExpired,
-        Check::CertificateExpiring,
-    ]);
+    checks.extend(
+        [
+            Check::LogDirOffline,
+            Check::DiskFull,
+            Check::DiskLow,
+            Check::CertificateExpired,
+            Check::CertificateExpiring,
+        ]
+        .map(AnyCheck::from),
+    );
     for id in unreached {
         report.skip(format_args!("node {id}"), &checks, NOT_REACHED);
     }
@@ -117,8 +120,7 @@ fn add_finding(report: &mut Report, node: i32, finding: &FindingReport) {
         names.push(format!("and {} more", finding.partitions.len() - PARTITIONS_MAX));
     }
 
-    // The finding of a newer node is still shown.
-    let check = Check::named(&finding.check).unwrap_or(Check::Incomplete);
+    let check = AnyCheck::of_finding(&finding.check);
     let separator = if names.is_empty() { "" } else { "; partitions " };
     report.add(
         check,

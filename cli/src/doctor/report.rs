@@ -1,17 +1,18 @@
 //! The findings of `millrace doctor`, as text and as JSON.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
+use millrace_checks::disks::DiskLimit;
 use millrace_checks::racks::Racks;
-use millrace_checks::{Check, Severity};
+use millrace_checks::{AnyCheck, Check, Severity};
 use serde_json::{Value, json};
 
-use super::check::AnyCheck;
 use super::failover::Survival;
 use super::snapshot::Outcome;
 use crate::error::CliError;
 use crate::output::{self, Output};
+use crate::placement::usage::disk_limit_json;
 
 /// The text names at most this many subjects of a finding. The JSON has all.
 const SUBJECTS_MAX: usize = 8;
@@ -32,6 +33,8 @@ pub(crate) struct Report {
     pub(super) brokers: usize,
     pub(super) partitions: usize,
     pub(super) racks: Racks,
+    /// The topics that each disk limits under retention by disk.
+    pub(super) disk_limits: BTreeMap<DiskLimit, Vec<String>>,
     /// The reasons why no node can be spared that have no check of their own.
     pub(super) lacks_spare: BTreeSet<&'static str>,
 }
@@ -124,6 +127,12 @@ impl Report {
             })
         });
 
+        let disk_limits = self.disk_limits.iter().map(|(limit, topics)| {
+            let mut object = disk_limit_json(limit);
+            object["topics"] = json!(topics);
+            object
+        });
+
         let is_strict = false;
         json!({
             "healthy": self.failed(is_strict).is_empty(),
@@ -134,6 +143,7 @@ impl Report {
             "findings": findings.collect::<Value>(),
             "unchecked": unchecked.collect::<Value>(),
             "racks": racks.collect::<Value>(),
+            "disk_limits": disk_limits.collect::<Value>(),
         })
     }
 
@@ -169,6 +179,14 @@ impl Report {
         // The other racks are among the findings.
         let dispensable = self.racks.losses.iter().filter(|loss| !loss.stops_anything());
         lines.extend(dispensable.map(ToString::to_string));
+
+        for (limit, topics) in self.disk_limits.iter().rev().take(SUBJECTS_MAX) {
+            let mut names = topics[..topics.len().min(SUBJECTS_MAX)].join(", ");
+            if topics.len() > SUBJECTS_MAX {
+                names = format!("{names} and {} more", topics.len() - SUBJECTS_MAX);
+            }
+            lines.push(format!("retention by disk: {limit} decides for {names}"));
+        }
 
         let Self { brokers, partitions, .. } = self;
         let is_strict = false;

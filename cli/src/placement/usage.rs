@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use millrace_checks::disks::DiskLimit;
 use millrace_checks::savings::figure_name;
 use millrace_client::Client;
-use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_net::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult,
 };
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 use super::plan::Move;
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
+use crate::node_report::named_figures;
 use crate::selector::group_by_topic;
 use crate::{Common, node_report};
 
@@ -70,15 +72,23 @@ impl Size {
     }
 }
 
-/// Returns a broker's savings by [`figure_name`]. Kafka and older nodes have none.
-fn savings(broker: &mut Client) -> Result<BTreeMap<String, u64>, CliError> {
-    let wanted = ApiVersionsRequest { wants_health: true, ..Default::default() };
-    let figures = node_report::request(broker, wanted)?.unwrap_or_default().balancer;
-    Ok(figures.into_iter().map(|figure| (figure.name, figure.value.max(0) as u64)).collect())
+pub(crate) fn disk_limit_json(limit: &DiskLimit) -> Value {
+    json!({ "node": limit.node, "log_dir": limit.dir, "used_percent": limit.used_permille / 10 })
 }
 
-/// The size of each replica, by partition and broker.
-pub(crate) struct Sizes(BTreeMap<TopicPartition, BTreeMap<i32, Size>>);
+/// Returns a broker's report of health. That of Kafka and older nodes is empty.
+fn health(broker: &mut Client) -> Result<NodeReport, CliError> {
+    let wanted = ApiVersionsRequest { wants_health: true, ..Default::default() };
+    Ok(node_report::request(broker, wanted)?.unwrap_or_default())
+}
+
+#[derive(Default)]
+pub(crate) struct Sizes {
+    /// The size of each replica, by partition and broker.
+    replicas: BTreeMap<TopicPartition, BTreeMap<i32, Size>>,
+    /// The reports of those brokers.
+    reports: Vec<NodeReport>,
+}
 
 impl Sizes {
     /// Queries the brokers of the latest metadata. Sizes are only informative, so failures are ignored.
@@ -89,7 +99,7 @@ impl Sizes {
         let topics = group_by_topic(partitions.cloned())
             .map(|(topic, partitions)| DescribableLogDirTopic { topic, partitions });
         let topics: Vec<_> = topics.collect();
-        let mut sizes = Self(BTreeMap::new());
+        let mut sizes = Self::default();
         if topics.is_empty() {
             return sizes;
         }
@@ -101,35 +111,48 @@ impl Sizes {
                 continue;
             }
 
-            let savings = cluster.node(id).and_then(savings).ok();
+            let report = cluster.node(id).and_then(health).ok();
+            let savings: Option<BTreeMap<&str, u64>> = report.as_ref().map(|report| {
+                named_figures(report).map(|(_, name, value)| (name, value.max(0) as u64)).collect()
+            });
             for (key, stored) in replicas {
                 let name = figure_name(&key.topic, key.index);
-                let saved = savings.as_ref().map(|all| all.get(&name).copied().unwrap_or(0));
-                sizes.0.entry(key).or_default().insert(id, Size { stored, saved });
+                let saved = savings.as_ref().map(|all| all.get(&*name).copied().unwrap_or(0));
+                sizes.replicas.entry(key).or_default().insert(id, Size { stored, saved });
             }
+            sizes.reports.extend(report);
         }
         sizes
     }
 
+    /// Returns the disk that decides how long a topic is kept, if retention by disk applies to it.
+    pub(crate) fn disk_limit(&self, topic: &str) -> Option<DiskLimit> {
+        DiskLimit::by_topic(self.reports.iter().flat_map(named_figures)).remove(topic)
+    }
+
     /// Returns the size of a partition's largest replica on its disk.
     pub(crate) fn largest(&self, partition: &TopicPartition) -> Option<u64> {
-        self.0.get(partition)?.values().map(|size| size.stored).max()
+        self.replicas.get(partition)?.values().map(|size| size.stored).max()
     }
 
     /// Returns what the compressed segments of that replica save.
     pub(crate) fn saved(&self, partition: &TopicPartition) -> Option<u64> {
-        self.0.get(partition)?.values().max_by_key(|size| size.stored)?.saved
+        self.replicas.get(partition)?.values().max_by_key(|size| size.stored)?.saved
     }
 
     /// Returns a partition's size before the compression of its segments.
     pub(crate) fn original(&self, partition: &TopicPartition) -> Option<u64> {
-        self.0.get(partition)?.values().try_fold(0, |max, size| Some(size.original()?.max(max)))
+        self.replicas
+            .get(partition)?
+            .values()
+            .try_fold(0, |max, size| Some(size.original()?.max(max)))
     }
 
     /// Returns the bytes that a move has copied, and those that it must copy in all, if known.
     pub(crate) fn copied(&self, planned: &Move) -> Option<(u64, u64)> {
         let key = planned.key();
-        let copied = planned.added().filter_map(|id| self.0.get(&key)?.get(&id)?.original()).sum();
+        let copied =
+            planned.added().filter_map(|id| self.replicas.get(&key)?.get(&id)?.original()).sum();
         Some((copied, self.original(&key)? * planned.added().count() as u64))
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use indicatif::HumanBytes;
+use millrace_checks::disks::DiskLimit;
 use millrace_net::messages::metadata::MetadataResponseTopic;
 use millrace_text::format_timestamp;
 use millrace_wire::TopicPartition;
@@ -28,6 +29,8 @@ pub(super) struct Content {
 pub(super) struct Contents {
     /// The partitions, in the order of their indexes.
     pub partitions: Vec<Content>,
+    /// The disk that decides how long the topic is kept under retention by disk.
+    pub disk_limit: Option<DiskLimit>,
 }
 
 impl Contents {
@@ -45,7 +48,7 @@ impl Contents {
             saved_bytes: sizes.saved(key),
             oldest_ms: timestamps.get(&key.index).copied(),
         });
-        Self { partitions: partitions.collect() }
+        Self { partitions: partitions.collect(), disk_limit: sizes.disk_limit(&name) }
     }
 
     /// Returns the names of [`Content::cells`].

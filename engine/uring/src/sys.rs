@@ -27,8 +27,8 @@ pub use process::{
     resume, suspend, unblock_stop_signals, usage, wait_stop_signal,
 };
 pub use socket::{
-    More, accept, listen, no_delay_everywhere, receive_append, receive_discard, send_vectored,
-    sendfile, socket_error,
+    More, accept, can_enlarge_receive_buffers, listen, no_delay_everywhere, receive_append,
+    receive_discard, send_vectored, sendfile, socket_error,
 };
 pub(crate) use socket::{
     addresses, flush_corked, limit_socket, pace_if_distant, receive_fill, set_cork, set_low_mark,
@@ -83,6 +83,15 @@ pub fn now() -> Now {
 /// Reads `CLOCK_MONOTONIC`.
 pub fn mono() -> Mono {
     Mono(clock(libc::CLOCK_MONOTONIC))
+}
+
+/// Returns the total time for which the host has been suspended. `CLOCK_MONOTONIC` omits that time and
+/// `CLOCK_BOOTTIME` does not. Source: clock_gettime(2).
+pub fn suspended_ms() -> u64 {
+    if external_clock::read(libc::CLOCK_MONOTONIC).is_some() {
+        return 0;
+    }
+    clock(libc::CLOCK_BOOTTIME).saturating_sub(clock(libc::CLOCK_MONOTONIC)) / 1_000_000
 }
 
 /// Returns the number of writes that a block device has completed, or `None` if `device` is not one.

@@ -274,7 +274,8 @@ checks! {
         "The node's log names the cause. Remove snapshots and other files, repair the object \
          store, start the brokers that are down, or enlarge the disk.";
     ReplicaShortened "replica-shortened" Warning Node,
-        "Replicas have deleted their oldest records for lack of room, so those have fewer copies.",
+        "An earlier version has deleted the oldest records of replicas for lack of room, so those \
+         have fewer copies.",
         "Free or enlarge the disk, or use `millrace partition move`. If such a replica leads, \
          start the others, or give up the records with `millrace topic trim`.";
     MoveAwaitsRoom "move-awaits-room" Warning Node,
@@ -302,6 +303,7 @@ checks! {
 mod tests {
     use super::*;
     use crate::failover::FailoverCheck;
+    use crate::node::NodeCheck;
 
     #[test]
     fn the_manual_lists_every_check_under_its_severity() {
@@ -309,7 +311,9 @@ mod tests {
         let general = Check::ALL.iter().map(|check| (check.name(), check.severity()));
         let failover = FailoverCheck::ALL.iter().map(|check| (check.name(), check.severity()));
 
-        for (name, severity) in general.chain(failover) {
+        let of_nodes = NodeCheck::ALL.iter().map(|check| (check.name(), check.severity()));
+
+        for (name, severity) in general.chain(failover).chain(of_nodes) {
             let column = if severity == Severity::Error { 2 } else { 3 };
             let mut cells = manual.lines().filter_map(|line| line.split('|').nth(column));
             assert!(cells.any(|cell| cell.contains(&format!("`{name}`"))), "{name}");

@@ -5,11 +5,15 @@
 
 #![forbid(unsafe_code)]
 
+mod any;
 mod catalog;
+pub mod disks;
 pub mod failover;
 pub mod forecast;
+pub mod node;
 pub mod racks;
 pub mod rules;
 pub mod savings;
 
+pub use any::AnyCheck;
 pub use catalog::{Check, Scope, Severity};

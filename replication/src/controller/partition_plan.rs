@@ -21,7 +21,6 @@ use millrace_wire::Uuid;
 
 use super::cluster_state::{ClusterState, TopicRules};
 use super::directories::DIRECTORIES_SINCE;
-use super::recovery::SpaceRank;
 use crate::image::{Partition, Topic};
 use crate::record::{NO_LEADER_CHANGE, PartitionChangeRecord};
 use crate::report::Condition;
@@ -195,7 +194,7 @@ impl<'a> PartitionPlan<'a> {
         let awaited =
             if self.adding.len() < self.removing.len() { &replicas } else { &self.adding };
         // The replicas that are removed must not be the last ones with the oldest records.
-        let has_complete = isr.iter().any(|id| self.space_rank(*id) != SpaceRank::Shortened);
+        let has_complete = isr.iter().any(|id| !self.is_shortened(*id));
         if !has_complete || !awaited.iter().all(|id| isr.contains(id)) {
             return;
         }
@@ -249,7 +248,7 @@ impl<'a> PartitionPlan<'a> {
             if self.election == Election::Preferred { self.replicas.first() } else { None };
         let in_order = preferred.into_iter().chain([&self.old.leader]).chain(&self.replicas);
         let candidates = in_order.filter(|id| has_committed_records(id));
-        if let Some(leader) = candidates.min_by_key(|id| self.space_rank(**id)) {
+        if let Some(leader) = candidates.min_by_key(|id| self.is_shortened(**id)) {
             return ElectionResult::Clean(*leader);
         }
         if let [only] = self.replicas[..]
@@ -270,8 +269,8 @@ impl<'a> PartitionPlan<'a> {
         leader.map_or(ElectionResult::NoLeader, |id| ElectionResult::Unclean(*id))
     }
 
-    fn space_rank(&self, id: BrokerId) -> SpaceRank {
-        self.state.space_rank(self.topic, self.old, id)
+    fn is_shortened(&self, id: BrokerId) -> bool {
+        self.state.is_shortened(self.topic, self.old, id)
     }
 
     /// Whether a replica's broker is active and its log directory is online.

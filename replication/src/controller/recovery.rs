@@ -8,7 +8,7 @@
 //! - A follower that has committed records which the leader lacks replaces that leader.
 //! - A replica that cannot write leaves the ISR, unless no other member can lead.
 //! - A replica that lacks records leaves the ISR and is not eligible, if a member without known damage can lead.
-//! - A replica that is short of space or shortened stays in the ISR, but leads only if no better member can.
+//! - A replica that an earlier version has shortened leads only if no complete one can.
 //!
 //! Source: the unclean recovery that KIP-966 proposes.
 
@@ -28,15 +28,6 @@ use crate::types::BrokerId;
 /// How often partitions without a leader are examined while no report arrives, ms.
 const CHECK_MS: u64 = 400;
 
-/// How well a replica's disk suits a leader. The best comes first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SpaceRank {
-    #[default]
-    Complete,
-    ShortOfSpace,
-    Shortened,
-}
-
 /// The latest reports of all brokers. A new controller starts without any; brokers repeat them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports {
@@ -44,8 +35,8 @@ pub(super) struct Reports {
     by_partition: BTreeMap<PartitionId, BTreeMap<BrokerId, (i64, ReplicaReport)>>,
     /// The replicas that have reported damage. A candidate does so in an additional, earlier report.
     damaged: BTreeSet<(PartitionId, BrokerId)>,
-    /// The replicas below the best rank. Unlike other reports, these outlast a leader epoch.
-    ranks: BTreeMap<(PartitionId, BrokerId), SpaceRank>,
+    /// The shortened replicas. Unlike other reports, these outlast a leader epoch.
+    shortened: BTreeSet<(PartitionId, BrokerId)>,
     /// Since when an election has waited for missing reports, ms.
     waiting_since: BTreeMap<PartitionId, u64>,
     /// Partitions without a leader whose last ISR member has restarted uncleanly.
@@ -61,7 +52,7 @@ impl ClusterState {
         }
 
         self.reports.damaged.retain(|(_, id)| *id != broker);
-        self.reports.ranks.retain(|(_, id), _| *id != broker);
+        self.reports.shortened.retain(|(_, id)| *id != broker);
         self.reports.by_partition.retain(|_, replicas| {
             replicas.remove(&broker);
             !replicas.is_empty()
@@ -76,11 +67,9 @@ impl ClusterState {
                 if report.condition == Condition::Damaged {
                     self.reports.damaged.insert((key, broker));
                 }
-                if report.condition == Condition::ShortOfSpace {
-                    self.reports.ranks.insert((key, broker), SpaceRank::ShortOfSpace);
-                } else if report.condition == Condition::Shortened {
-                    self.reports.ranks.insert((key, broker), SpaceRank::Shortened);
-                } else {
+                if report.condition == Condition::Shortened {
+                    self.reports.shortened.insert((key, broker));
+                } else if report.condition != Condition::ShortOfSpace {
                     self.reports
                         .by_partition
                         .entry(key)
@@ -93,14 +82,8 @@ impl ClusterState {
         }
     }
 
-    pub(super) fn space_rank(
-        &self,
-        topic: &Topic,
-        partition: &Partition,
-        id: BrokerId,
-    ) -> SpaceRank {
-        let key = PartitionId::new(topic.id, partition.index);
-        self.reports.ranks.get(&(key, id)).copied().unwrap_or_default()
+    pub(super) fn is_shortened(&self, topic: &Topic, partition: &Partition, id: BrokerId) -> bool {
+        self.reports.shortened.contains(&(PartitionId::new(topic.id, partition.index), id))
     }
 
     /// Defers the election of `broker`, which may have lost records, wherever it is the last ISR member.
@@ -201,8 +184,8 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
     state.reports.waiting_since =
         state.replicas.leaderless().filter(is_waiting).map(since).collect();
 
-    let Reports { by_partition, waiting_since, ranks, .. } = &state.reports;
-    let badly_led = ranks.keys().filter_map(|(key, broker)| {
+    let Reports { by_partition, waiting_since, shortened, .. } = &state.reports;
+    let badly_led = shortened.iter().filter_map(|(key, broker)| {
         let (_, partition) = state.partition(*key)?;
         (partition.leader == *broker).then_some(key)
     });
@@ -288,8 +271,7 @@ fn plan_partition(
     let unwritable = state.reported(topic, partition, Condition::Unwritable);
     let Some((leaving, _)) = unwritable.into_iter().find(|(id, _)| partition.isr.contains(id))
     else {
-        let is_badly_led =
-            state.space_rank(topic, partition, partition.leader) != SpaceRank::Complete;
+        let is_badly_led = state.is_shortened(topic, partition, partition.leader);
         return if is_badly_led { plan(BrokerTransition::None).record() } else { None };
     };
     let has_others =
@@ -309,7 +291,7 @@ fn replaceable_replica(
     let is_intact = |id: &BrokerId| {
         let faults = [Condition::Incomplete, Condition::Damaged, Condition::Unwritable];
         state.can_lead(partition, *id)
-            && state.space_rank(topic, partition, *id) != SpaceRank::Shortened
+            && !state.is_shortened(topic, partition, *id)
             && !faults.into_iter().any(|condition| reports(*id, condition))
     };
 

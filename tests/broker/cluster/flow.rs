@@ -38,6 +38,14 @@ fn leader_stays_a_few_seconds_ahead_of_a_slow_follower() {
 
     let accepted = leader.metric("millrace_bytes_in_total");
     assert!(accepted < 15_000_000, "the leader has accepted {accepted} bytes");
+
+    // The timeouts of the requests in the kernel run too. `ss` prints the unread bytes second.
+    let output = network.hosts[0].command("ss").arg("-Htn").output().unwrap();
+    let sockets = String::from_utf8(output.stdout).unwrap();
+    let unread =
+        sockets.lines().filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
+    let is_limited = millrace_uring::sys::can_enlarge_receive_buffers();
+    assert!(unread.max().unwrap() < 400_000 || !is_limited, "{sockets}");
 }
 
 #[test]

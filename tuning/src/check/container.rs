@@ -16,14 +16,8 @@ pub(super) fn check(host: &Host, findings: &mut Vec<Finding>) {
     check_disk_limit(host, findings);
 }
 
-fn check_cpu_quota(host: &Host, findings: &mut Vec<Finding>) {
-    const CPU: Recommendation = Recommendation {
-        name: "CPU quota",
-        recommended: "no quota; use a cpuset",
-        reason: "when the quota is used up, all shards are throttled for the rest of the period",
-        role: Role::Container,
-    };
-
+/// Returns the number of CPUs whose time the process's control groups allow, which may be a fraction.
+pub fn cpu_quota(host: &Host) -> Option<f64> {
     let v2_quotas = v2_files(host, "cpu.max").into_iter().filter_map(|text| {
         // The file holds QUOTA PERIOD. Without a quota, the first is `max`, which does not parse.
         let (quota, period) = text.split_once(' ')?;
@@ -35,8 +29,18 @@ fn check_cpu_quota(host: &Host, findings: &mut Vec<Finding>) {
         let period = host.number(&format!("{group}/cpu.cfs_period_us"))?;
         Some(quota as f64 / period as f64)
     });
-    let cpus = v2_quotas.chain(v1_quotas).min_by(f64::total_cmp);
+    v2_quotas.chain(v1_quotas).min_by(f64::total_cmp)
+}
 
+fn check_cpu_quota(host: &Host, findings: &mut Vec<Finding>) {
+    const CPU: Recommendation = Recommendation {
+        name: "CPU quota",
+        recommended: "no quota; use a cpuset",
+        reason: "when the quota is used up, all shards are throttled for the rest of the period",
+        role: Role::Container,
+    };
+
+    let cpus = cpu_quota(host);
     let current = cpus.map_or("none".to_owned(), |cpus| format!("{cpus:.2} CPUs"));
     let grade = if cpus.is_some() { Grade::Warning } else { Grade::Good };
     findings.push(CPU.finding(current, grade, Vec::new()));

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_checks::Check;
 use millrace_checks::racks::Racks;
 use millrace_checks::rules::{self, EXPIRY_DAYS, FREE_PERCENT, PartitionState};
+use millrace_checks::{AnyCheck, Check};
 use millrace_net::messages::api_versions::{CommitReport, NodeReport};
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Overrides, Partition};
@@ -12,7 +12,7 @@ use millrace_uring::sys;
 use millrace_wire::PartitionId;
 
 use super::snapshot::Snapshot;
-use crate::admin::peers::{Missing, Reports, replica};
+use crate::admin::peers::{Missing, replica};
 use crate::config::topic_config;
 use crate::metrics::findings::check_of_fault;
 
@@ -30,7 +30,7 @@ const NODE_WIDE: [Check; 4] =
 pub(super) struct Problem {
     /// Identifies the problem in links. It begins with the check's name.
     pub id: String,
-    pub check: Check,
+    pub check: AnyCheck,
     pub node: Option<BrokerId>,
     pub message: String,
     pub partitions: Affected,
@@ -76,7 +76,14 @@ struct Finder<'a> {
 
 impl Finder<'_> {
     /// Adds a problem. Those of one node and check are numbered, which makes their ids unique.
-    fn add(&mut self, check: Check, node: Option<BrokerId>, message: String, partitions: Affected) {
+    fn add(
+        &mut self,
+        check: impl Into<AnyCheck>,
+        node: Option<BrokerId>,
+        message: String,
+        partitions: Affected,
+    ) {
+        let check = check.into();
         let similar =
             self.problems.iter().filter(|other| other.check == check && other.node == node);
         let id = match node {
@@ -216,7 +223,7 @@ impl Finder<'_> {
         let leader = partition.leader;
         PartitionState {
             has_leader: leader != BrokerId::NONE && !self.snapshot.is_lost(leader),
-            is_leader_preferred: !needs_election(partition, &self.snapshot.reports),
+            is_leader_preferred: !needs_election(partition),
             replicas: established(partition).count(),
             in_sync: partition.isr.iter().filter(|id| !self.snapshot.is_lost(**id)).count(),
             min_isr,
@@ -324,9 +331,8 @@ impl Finder<'_> {
     /// Adds the problems that a node has found itself.
     fn add_findings(&mut self, id: BrokerId, report: &NodeReport) {
         for finding in &report.findings {
-            // The finding of a newer node is still shown.
-            let check = Check::named(&finding.check).unwrap_or(Check::Incomplete);
-            let partitions = if NODE_WIDE.contains(&check) {
+            let check = AnyCheck::of_finding(&finding.check);
+            let partitions = if NODE_WIDE.map(AnyCheck::from).contains(&check) {
                 self.replicas_of(id)
             } else {
                 let named = finding.partitions.iter();
@@ -348,17 +354,9 @@ impl Finder<'_> {
 }
 
 /// Whether an election could return the partition to its preferred leader.
-fn needs_election(partition: &Partition, reports: &Reports) -> bool {
-    let can_take_over =
-        |first: &BrokerId| *first != partition.leader && !has_shortened_replicas(reports, *first);
-    !partition.is_reassigning() && partition.replicas.first().is_some_and(can_take_over)
-}
-
-/// An election cannot give such a node its leaderships back, and its own finding says what can.
-fn has_shortened_replicas(reports: &Reports, node: BrokerId) -> bool {
-    let Some(Ok(report)) = reports.get(&node) else { return false };
-    let mut checks = report.findings.iter().filter_map(|finding| Check::named(&finding.check));
-    checks.any(|check| check == Check::ReplicaShortened)
+fn needs_election(partition: &Partition) -> bool {
+    !partition.is_reassigning()
+        && partition.replicas.first().is_some_and(|first| *first != partition.leader)
 }
 
 /// Returns the replicas without those that a move adds.
@@ -375,41 +373,4 @@ pub(super) fn is_blocked(snapshot: &Snapshot, partition: &Partition) -> bool {
 
 fn is_throttled(overrides: &Overrides) -> bool {
     overrides.iter().any(|(name, list)| name.ends_with(".throttled.replicas") && !list.is_empty())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use millrace_net::messages::api_versions::FindingReport;
-
-    use super::*;
-
-    #[test]
-    fn no_election_is_advised_while_the_preferred_leader_has_shortened_replicas() {
-        let [preferred, leader] = [1, 2].map(BrokerId);
-        let partition = Partition {
-            index: 0,
-            replicas: vec![preferred, leader],
-            isr: vec![preferred, leader],
-            leader,
-            directories: Vec::new(),
-            removing_replicas: Vec::new(),
-            adding_replicas: Vec::new(),
-            eligible_leader_replicas: Vec::new(),
-            last_known_elr: Vec::new(),
-            leader_recovery_state: 0,
-            leader_epoch: 1,
-            partition_epoch: 1,
-        };
-        let is_advised = |node, check: Check| {
-            let finding = FindingReport { check: check.name().to_owned(), ..Default::default() };
-            let report = NodeReport { findings: vec![finding], ..Default::default() };
-            needs_election(&partition, &Reports::from([(node, Ok(Arc::new(report)))]))
-        };
-
-        assert!(!is_advised(preferred, Check::ReplicaShortened));
-        assert!(is_advised(leader, Check::ReplicaShortened));
-        assert!(is_advised(preferred, Check::DiskLow));
-    }
 }

@@ -1,6 +1,6 @@
 //! Renders `/cluster`: the nodes, the controller, the totals, and the problems that need attention.
 
-use millrace_checks::{Check, Scope, Severity};
+use millrace_checks::{AnyCheck, Check, Scope, Severity};
 use millrace_replication::BrokerId;
 use serde_json::{Value, json};
 
@@ -36,7 +36,7 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         sum.add(figures);
     }
 
-    let messages = |is_listed: fn(Check) -> bool| -> Value {
+    let messages = |is_listed: fn(AnyCheck) -> bool| -> Value {
         let listed = snapshot.problems().iter().filter(|problem| is_listed(problem.check));
         listed.map(|problem| problem.message.as_str()).collect()
     };
@@ -50,7 +50,7 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         "voters": snapshot.view.voters.len(),
         "voters_reachable": snapshot.view.voters_reachable,
         "critical": messages(is_critical),
-        "warnings": messages(|check| WARNINGS.contains(&check)),
+        "warnings": messages(|check| is_among(WARNINGS, check)),
         "problems": snapshot.problems().iter().map(problem).collect::<Value>(),
         "nodes": nodes.collect::<Value>(),
         "topics": snapshot.topics.len(),
@@ -118,9 +118,13 @@ fn problem(problem: &Problem) -> Value {
 
 /// Whether a problem is listed in `critical`. Monitoring scripts read that field and `warnings`, so
 /// their division does not follow the severities, and they have no advice.
-fn is_critical(check: Check) -> bool {
-    check == Check::MirrorStalled
-        || check.severity() == Severity::Error && !WARNINGS.contains(&check)
+fn is_critical(check: AnyCheck) -> bool {
+    check == Check::MirrorStalled.into()
+        || check.severity() == Severity::Error && !is_among(WARNINGS, check)
+}
+
+fn is_among(checks: &[Check], check: AnyCheck) -> bool {
+    checks.iter().any(|other| check == (*other).into())
 }
 
 /// Renders `/cluster/checks`: every check with its result.
@@ -129,10 +133,10 @@ pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
     let current = received(&snapshot.reports).filter(|(_, report)| report.node_id >= 0);
     let is_complete = current.count() == snapshot.reports.len();
 
-    let result = |check: Check| {
-        let needs_reports = check.scope() == Scope::Node || FROM_REPORTS.contains(&check);
-        let needs_voters =
-            matches!(check, Check::VoterDown | Check::FewVoters) && snapshot.reports.len() > 1;
+    let result = |check: AnyCheck| {
+        let needs_reports = check.scope() == Scope::Node || is_among(FROM_REPORTS, check);
+        let needs_voters = matches!(check, AnyCheck::Shared(Check::VoterDown | Check::FewVoters))
+            && snapshot.reports.len() > 1;
         let lacks_voters = needs_voters && snapshot.view.voters.is_empty();
 
         if snapshot.problems().iter().any(|problem| problem.check == check) {
@@ -146,7 +150,7 @@ pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
         }
     };
 
-    let mut rows: Vec<_> = Check::ALL.iter().map(|check| (*check, result(*check))).collect();
+    let mut rows: Vec<_> = AnyCheck::shared().map(|check| (check, result(check))).collect();
     rows.sort_by_key(|(_, result)| *result != "failed");
     query.page(rows.into_iter(), &[], |(check, result)| {
         json!({

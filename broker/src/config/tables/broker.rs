@@ -487,7 +487,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "millrace.quorum.manual.nodes" List Some(""), Any, ClusterWide, Used,
         "Ids of the nodes that the controller neither gives a vote nor takes one from when it places the voters by rack. A node is added when an operator changes its vote.";
     "millrace.retention.disk.percent" Int Some("0"), Between(0, 99), ClusterWide, Used,
-        "Keeps the logs on each disk below this percentage of the space that other files leave, by dropping local copies of tiered records and then deleting the oldest records of the heaviest topics. A partition loses records only if most of its replicas lack room. 0 disables retention by disk.";
+        "Keeps the logs on each disk below this percentage of the space that other files leave, by dropping local copies of tiered records and then deleting the oldest records of the heaviest topics. A partition loses records if one disk's logs alone exceed the percentage, or if most of its replicas lack room. 0 disables retention by disk.";
     "millrace.retention.min.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
         "Time after its write during which retention by disk does not delete a record, in milliseconds. -1 exempts the topic. It does not limit retention.ms or retention.bytes.";
     "millrace.scrub.bytes.per.second" Long Some("8388608"), AtLeast(0), ClusterWide, Used,

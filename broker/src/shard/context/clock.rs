@@ -4,7 +4,7 @@ use millrace_io::{Mono, Now, ShardId, WallMs};
 use millrace_replication::BrokerId;
 
 use crate::shard::context::{Context, Phase};
-use crate::shared::clock::{OtherBrokers, TimeSource, offset_ms};
+use crate::shared::clock::{NodeTime, OtherBrokers, Trust, offset_ms};
 
 /// A shard evaluates the clocks again after this many milliseconds, or after a step of that size.
 const REFRESH_MS: u64 = 1_000;
@@ -15,9 +15,7 @@ const ROUND_TRIP_MS_MAX: u64 = 5_000;
 #[derive(Debug, Default)]
 pub(super) struct ShardClock {
     system_offset_ms: i64,
-    /// What is subtracted from the system's time.
-    correction_ms: i64,
-    may_expire: bool,
+    time: NodeTime,
     valid_until: Mono,
 }
 
@@ -29,7 +27,7 @@ impl Context {
             || offset_ms(system).abs_diff(self.clock.system_offset_ms) > REFRESH_MS;
         let has_changed = is_outdated && self.evaluate_clocks(system);
 
-        let wall = WallMs(system.wall.0.wrapping_sub(self.clock.correction_ms));
+        let wall = WallMs(system.wall.0.wrapping_sub(self.clock.time.correction_ms));
         self.now = Now { wall, ..system };
         has_changed
     }
@@ -41,43 +39,53 @@ impl Context {
             return false;
         }
 
-        let brokers = self.image.brokers().filter(|broker| broker.id.0 != self.setup.node_id);
-        let others = match brokers.map(|broker| broker.fenced).min() {
-            None => OtherBrokers::None,
-            Some(true) => OtherBrokers::AllFenced,
-            Some(false) => OtherBrokers::Running,
+        let brokers = || self.image.brokers().filter(|broker| broker.id.0 != self.setup.node_id);
+        let others = match brokers().filter(|broker| !broker.fenced).count() {
+            0 if brokers().next().is_none() => OtherBrokers::None,
+            0 => OtherBrokers::AllFenced,
+            running => OtherBrokers::Running(running),
         };
-        let source = self.setup.shared.limits.clocks.evaluate(system, others);
+        let time = self.setup.shared.limits.clocks.evaluate(system, others);
         if self.id == ShardId(0) {
-            self.counters.clock_skewed.set(source.problem().is_some().into());
+            self.counters.clock_skewed.set(time.problem().is_some().into());
         }
+        self.topics.set_uncertainty(time.uncertainty);
 
-        let could_expire = self.clock.may_expire;
+        let could_expire = self.may_expire();
         self.clock = ShardClock {
             system_offset_ms: offset_ms(system),
-            correction_ms: if let TimeSource::Peers { ahead_ms } = source { ahead_ms } else { 0 },
-            may_expire: matches!(source, TimeSource::System | TimeSource::Peers { .. }),
+            time,
             valid_until: system.mono.plus_ms(REFRESH_MS),
         };
-        self.clock.may_expire != could_expire
+        self.may_expire() != could_expire
     }
 
     /// Whether the time is certain enough to delete anything because of its age.
     pub(crate) const fn may_expire(&self) -> bool {
-        self.clock.may_expire
+        matches!(self.clock.time.trust, Trust::Trusted)
     }
 
-    /// Returns the uncorrected time, which the kernel gives to files and other nodes compare.
+    /// Returns the uncorrected time, which the kernel gives to files.
     pub(crate) const fn system_now(&self) -> Now {
-        Now { wall: WallMs(self.now.wall.0.wrapping_add(self.clock.correction_ms)), ..self.now }
+        Now {
+            wall: WallMs(self.now.wall.0.wrapping_add(self.clock.time.correction_ms)),
+            ..self.now
+        }
+    }
+
+    /// Returns the time for another node. It is negative if the clock has recently stepped.
+    pub(crate) fn reported_clock_ms(&self) -> i64 {
+        let clock_ms = self.system_now().wall.0.max(1);
+        if self.clock.time.has_stepped { -clock_ms } else { clock_ms }
     }
 
     /// Records the time in another node's response. Apache Kafka and earlier versions send 0.
     pub(crate) fn record_peer_clock(&self, node: BrokerId, clock_ms: i64, requested_at: Mono) {
         let is_recent = requested_at.plus_ms(ROUND_TRIP_MS_MAX) > self.now.mono;
-        if clock_ms > 0 && is_recent {
-            let time = Now { wall: WallMs(clock_ms), ..self.now };
-            self.setup.shared.limits.clocks.record_peer(node, time);
+        if clock_ms != 0 && is_recent {
+            let time = Now { wall: WallMs(clock_ms.saturating_abs()), ..self.now };
+            let is_steady = clock_ms > 0;
+            self.setup.shared.limits.clocks.record_peer(node, time, is_steady);
         }
     }
 }

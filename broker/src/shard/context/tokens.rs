@@ -7,6 +7,8 @@ pub(crate) const LOG_OWNER_BASE: u32 = 32;
 /// The owners of segment compression are no [`TokenOwner`]s, whose variants are a released interface.
 pub(crate) const SEGMENT_FILES_OWNER: u32 = LOG_OWNER_BASE - 1;
 pub(crate) const COMPRESSOR_OWNER: u32 = LOG_OWNER_BASE - 2;
+/// The owner of the disks' histories. The sequence number is the index of the log directory.
+pub(crate) const SPACE_OWNER: u32 = LOG_OWNER_BASE - 3;
 
 /// Defines [`TokenOwner`] together with the list that maps an id back to its variant.
 macro_rules! token_owners {
@@ -76,10 +78,10 @@ token_owners! {
     Merging,
 }
 
-const _: () = assert!(OWNERS.len() <= COMPRESSOR_OWNER as usize);
+const _: () = assert!(OWNERS.len() <= SPACE_OWNER as usize);
 
 impl TokenOwner {
-    /// Returns the owner of a token, or `None` for a partition's log and for segment compression.
+    /// Returns the owner of a token, or `None` for a partition's log and for the owners above.
     #[inline]
     pub(crate) fn of(token: Token) -> Option<Self> {
         OWNERS.get(token.owner as usize).copied()

@@ -12,6 +12,7 @@ use millrace_wire::Uuid;
 use crate::config::topic_config;
 use crate::setup::Setup;
 use crate::shard::context::received::TopicCounts;
+use crate::shared::clock::Uncertainty;
 
 /// A topic and its resolved configuration.
 #[derive(Debug)]
@@ -39,9 +40,17 @@ pub(crate) struct TopicInfo {
 pub(crate) struct Topics {
     by_id: BTreeMap<Uuid, Arc<TopicInfo>>,
     by_name: BTreeMap<Arc<[u8]>, Arc<TopicInfo>>,
+    uncertainty: Uncertainty,
 }
 
 impl Topics {
+    /// Makes validation accept the timestamps that fit any credible time.
+    pub(super) fn set_uncertainty(&mut self, uncertainty: Uncertainty) {
+        if std::mem::replace(&mut self.uncertainty, uncertainty) != uncertainty {
+            self.clear();
+        }
+    }
+
     /// Removes the topics that a new image has changed.
     pub(crate) fn invalidate(&mut self, delta: &ImageDelta) {
         if delta.broker_settings_changed {
@@ -91,10 +100,17 @@ impl Topics {
 
     fn resolve(&mut self, setup: &Setup, image: &Image, topic: &Arc<Topic>) -> Arc<TopicInfo> {
         let config = topic_config::resolve(setup, image, &topic.name);
+        let Uncertainty { before_ms, after_ms } = self.uncertainty;
+        let rules = ValidationRules {
+            timestamp_before_max_ms: config.rules.timestamp_before_max_ms.saturating_add(before_ms),
+            timestamp_after_max_ms: config.rules.timestamp_after_max_ms.saturating_add(after_ms),
+            ..config.rules
+        };
+
         let info = Arc::new(TopicInfo {
             topic: Arc::clone(topic),
             is_internal: is_internal_topic(&topic.name),
-            rules: config.rules,
+            rules,
             merge_ms: config.merge_ms,
             compression_lag_ms: config.compression_lag_ms,
             min_isr: config.min_isr,

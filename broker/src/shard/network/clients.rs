@@ -93,6 +93,7 @@ impl Network {
     fn start_client(&mut self, cx: &mut Context, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             limit_unsent(cx, client, SEND_BYTES_MIN);
+            client.limit_new_receive_buffer(cx);
             client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::start);
             if client.tls.is_some() || client.login.is_some() {
                 self.expect_handshake(cx, key);
@@ -139,8 +140,8 @@ impl Network {
         if !self.screenings.is_empty() && self.screen(cx, key, &data) {
             return;
         }
-        if data.len() >= BURST_BYTES
-            && let Some(client) = self.clients.get_mut(key)
+        if let Some(client) = self.clients.get_mut(key)
+            && (data.len() >= BURST_BYTES || client.socket_buffers.window.is_filled_by(data.len()))
             && client.record_burst(cx)
         {
             self.watch_for_stalls(cx);

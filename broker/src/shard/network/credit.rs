@@ -16,7 +16,7 @@ use crate::shard::context::Context;
 /// The time in which a connection should complete what it has in flight.
 const TARGET_NS: u64 = 2_000_000_000;
 /// A node with fewer request bytes in flight does not limit connections by their rates.
-const UNLIMITED_BYTES_MAX: usize = 2 << 20;
+pub(super) const UNLIMITED_BYTES_MAX: usize = 2 << 20;
 /// The credit of a new or slow connection. It holds the five requests of a default Java producer.
 const INITIAL_BYTES: usize = 128 << 10;
 /// A connection whose outstanding requests are this small is always read, so that the broker
@@ -119,7 +119,7 @@ impl Credit {
     }
 
     /// Returns what the connection has recently completed in [`TARGET_NS`].
-    fn bytes_per_target(&self) -> usize {
+    pub(super) fn bytes_per_target(&self) -> usize {
         self.earlier_bytes.max(self.completed_bytes)
     }
 

@@ -376,6 +376,7 @@ impl Network {
 
         cx.counters.throttle_ms.add(wait_ms);
         client.throttled_until = Some(until);
+        client.socket_buffers.window.set_paused(cx.now.mono, true);
         client.drive(key, &mut self.active_tls, &mut cx.ops, Connection::pause);
         self.deadlines.add(until, Timer::Throttled(key));
     }

@@ -171,6 +171,7 @@ impl Network {
 
     fn set_receiving(&mut self, cx: &mut Context, key: Key, may_receive: bool) {
         let Some(client) = self.clients.get_mut(key) else { return };
+        client.socket_buffers.window.set_paused(cx.now.mono, !may_receive);
         if may_receive {
             if client.credit.end_pause(cx.now.mono) {
                 report_pause(cx, NodeLoad::of(cx, self.request_bytes.node_bytes()).resource);

@@ -5,6 +5,7 @@
 //! - The kernel sizes the receive buffers. A connection's *demand* is one second at the rate of its
 //!   credit, which would collect in its buffer if it were paused. While the total exceeds the budget,
 //!   the buffers are limited in proportion to it.
+//! - A connection that the node holds back gets a small one (`receive_window.rs`).
 //! - The kernel also sizes the send buffers, but little data may wait in them for the peer's window.
 //!   A connection with large responses gets an eighth of what is left of the budget for that.
 
@@ -17,6 +18,8 @@ use crate::metrics::backpressure::Resource;
 use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::client::Client;
+use crate::shard::network::credit::UNLIMITED_BYTES_MAX;
+use crate::shard::network::receive_window::ReceiveWindow;
 
 /// The unsent data that every socket may hold.
 pub(super) const SEND_BYTES_MIN: usize = 32 << 10;
@@ -36,6 +39,7 @@ pub(super) struct SocketBuffers {
     send: Option<Reservation>,
     large_response_at: Mono,
     receive: ReceiveBuffer,
+    pub(super) window: ReceiveWindow,
 }
 
 #[derive(Debug, Default)]
@@ -63,22 +67,28 @@ impl ReceiveBuffer {
         }
     }
 
-    /// Reserves the connection's share of the budget. Returns the socket's limit if that changes.
-    fn resize(&mut self, memory: &Memory) -> Option<SocketLimit> {
+    /// Reserves the connection's share of the budget, and keeps the buffer within `window_limit`.
+    /// Returns the socket's limit if that changes.
+    fn resize(&mut self, memory: &Memory, window_limit: Option<usize>) -> Option<SocketLimit> {
         let demand = self.demand.as_ref()?.bytes();
         let total = memory.socket_demand.used();
         let budget = &memory.socket_receives;
-        if total <= budget.limit() {
-            self.granted = Some(budget.charge(demand));
+        self.granted = None;
+
+        let mut share = demand;
+        let mut budget_limit = None;
+        if total > budget.limit() {
+            share =
+                (demand * budget.limit() / total).min(budget.limit().saturating_sub(budget.used()));
+            budget_limit = Some(RECEIVE_BYTES_MIN + share);
+        }
+        self.granted = Some(budget.charge(share));
+
+        let Some(bytes) = budget_limit.into_iter().chain(window_limit).min() else {
             // A connection that has not filled its small buffer keeps it.
             self.limit.take_if(|_| demand > 0)?;
-            return Some(SocketLimit::ReceiveAutotuned(RECEIVE_BYTES_MIN + demand_max(memory)));
-        }
-
-        let share =
-            (demand * budget.limit() / total).min(budget.limit().saturating_sub(budget.used()));
-        self.granted = Some(budget.charge(share));
-        let bytes = RECEIVE_BYTES_MIN + share;
+            return Some(autotuned(memory));
+        };
         // A small change is not worth the system calls.
         if self.limit.is_some_and(|limit| limit.abs_diff(bytes) < bytes / 4) {
             return None;
@@ -88,12 +98,35 @@ impl ReceiveBuffer {
     }
 }
 
+fn autotuned(memory: &Memory) -> SocketLimit {
+    SocketLimit::ReceiveAutotuned(RECEIVE_BYTES_MIN + demand_max(memory))
+}
+
+/// Returns the limit of a window, unless the operator has set a size or the kernel could not lift it again.
+fn window_limit(cx: &Context, window: &ReceiveWindow) -> Option<usize> {
+    let shared = &cx.setup.shared;
+    let is_usable = shared.memory.autotuned_receive_bytes.is_some()
+        && shared.limits.can_enlarge_receive_buffers.get() == Some(&true);
+    if is_usable { window.limit() } else { None }
+}
+
 fn demand_max(memory: &Memory) -> usize {
     let autotuned_bytes = memory.autotuned_receive_bytes.unwrap_or(0);
     autotuned_bytes.min(DEMAND_BYTES_MAX).min(memory.socket_receives.limit() / 2)
 }
 
 impl Client {
+    /// Limits the receive buffer of a new connection, because the first read may already enlarge it.
+    pub(super) fn limit_new_receive_buffer(&mut self, cx: &mut Context) {
+        if let Some(bytes) = window_limit(cx, &self.socket_buffers.window) {
+            self.socket_buffers.receive.limit = Some(bytes);
+            cx.ops.push(Op::LimitSocket {
+                socket: self.socket(),
+                limit: SocketLimit::Receive(bytes),
+            });
+        }
+    }
+
     /// Records a delivery that may make the kernel enlarge the receive buffer. Returns whether the
     /// connection has become busy, and so needs [`Network::check_socket_buffers`].
     #[inline]
@@ -101,19 +134,38 @@ impl Client {
         let memory = &cx.setup.shared.memory;
         let receive = &mut self.socket_buffers.receive;
         receive.has_burst = true;
-        if receive.demand.is_some() || self.is_node || memory.autotuned_receive_bytes.is_none() {
+        if memory.autotuned_receive_bytes.is_none() {
+            return false;
+        }
+        if self.is_node {
+            if receive.limit.take().is_some() {
+                let limit = autotuned(memory);
+                cx.ops.push(Op::LimitSocket { socket: self.socket(), limit });
+            }
             return false;
         }
 
-        // Many connections may start together, so they cannot wait for the first check.
-        receive.demand = Some(memory.socket_demand.charge(BYTES_MAX.min(demand_max(memory)) / 2));
-        self.resize_receive_buffer(cx);
-        true
+        let has_become_busy = receive.demand.is_none();
+        if has_become_busy {
+            // Many connections may start together, so they cannot wait for the first check.
+            let bytes = BYTES_MAX.min(demand_max(memory)) / 2;
+            receive.demand = Some(memory.socket_demand.charge(bytes));
+        }
+        // A fast connection must not keep its initial limit until then either.
+        if has_become_busy || self.socket_buffers.window.limit().is_some() {
+            self.resize_receive_buffer(cx);
+        }
+        has_become_busy
     }
 
     #[cold]
     fn resize_receive_buffer(&mut self, cx: &mut Context) {
-        if let Some(limit) = self.socket_buffers.receive.resize(&cx.setup.shared.memory) {
+        let shared = &cx.setup.shared;
+        let SocketBuffers { receive, window, .. } = &mut self.socket_buffers;
+        let is_node_loaded = shared.limits.requests.bytes() > UNLIMITED_BYTES_MAX;
+        window.review(cx.now.mono, self.credit.bytes_per_target(), is_node_loaded);
+
+        if let Some(limit) = receive.resize(&shared.memory, window_limit(cx, window)) {
             cx.ops.push(Op::LimitSocket { socket: self.socket(), limit });
         }
     }
@@ -208,7 +260,7 @@ mod tests {
             buffer.has_burst = index < busy;
             buffer.measure(memory, 10 * MIB, false);
         }
-        buffers.iter_mut().filter_map(|buffer| buffer.resize(memory)).collect()
+        buffers.iter_mut().filter_map(|buffer| buffer.resize(memory, None)).collect()
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! consumer. A saturated node therefore leaves `acks=all` batches in their log's queue for up to one
 //! *interval*, which is at most the time that replication has recently taken. Intervals are powers of
 //! two and end at multiples of their length, so all shards write together and one fetch covers them.
+//! No partition waits longer than its own replication takes, because another may have a distant follower.
 
 use millrace_engine::Durability;
 use millrace_io::Mono;
@@ -27,6 +28,7 @@ pub(super) struct Coalescing {
     /// The slots of the logs that are written when [`Timer::Coalescing`] expires. That is set while
     /// there are any.
     slots: Vec<u32>,
+    due_at: Mono,
 }
 
 impl Coalescing {
@@ -48,11 +50,15 @@ impl Coalescing {
 }
 
 impl Partition {
-    /// Whether the partition's acknowledgements wait for followers, and for no fsync.
-    fn gains_from_coalescing(&self) -> bool {
-        let role = self.replica.as_ref().map(|replica| &replica.role);
-        matches!(role, Some(Role::Leading(leading)) if leading.isr().len() > 1)
-            && self.log.spec().config.contract() == Durability::PageCache
+    /// Returns how long a write may wait. Only acknowledgements that wait for followers, and for no
+    /// fsync, gain from that.
+    fn coalescing_ns_max(&self) -> Option<u64> {
+        let replica = self.replica.as_ref()?;
+        let gains = matches!(&replica.role, Role::Leading(leading) if leading.isr().len() > 1)
+            && self.log.spec().config.contract() == Durability::PageCache;
+        // A round takes twice as long if the followers are still busy with the previous one.
+        let [latest_ns, previous_ns] = replica.replication_ns;
+        gains.then_some(latest_ns.max(previous_ns))
     }
 }
 
@@ -69,15 +75,21 @@ impl Replicas {
     /// Leaves a write to the end of the interval. Returns false if it must happen in this turn.
     fn delay_write(&mut self, cx: &Context, slot: u32, bytes: usize) -> bool {
         let Some(partition) = self.partitions.at_mut(slot) else { return false };
-        if partition.delayed_bytes + bytes >= WRITE_BYTES || !partition.gains_from_coalescing() {
-            return false;
-        }
+        let Some(wait_ns_max) = partition.coalescing_ns_max() else { return false };
 
         let coalescing = &mut self.coalescing;
         if coalescing.slots.is_empty() {
             let end = coalescing.interval_end(cx.now.mono, cx.settings.coalesce_ms_max);
             let Some(end) = end else { return false };
-            self.deadlines.add(end, Timer::Coalescing);
+            coalescing.due_at = end;
+        }
+        let is_too_late = coalescing.due_at.since(cx.now.mono) > wait_ns_max;
+        if is_too_late || partition.delayed_bytes + bytes >= WRITE_BYTES {
+            return false;
+        }
+
+        if coalescing.slots.is_empty() {
+            self.deadlines.add(coalescing.due_at, Timer::Coalescing);
         }
         if partition.delayed_bytes == 0 {
             coalescing.slots.push(slot);

@@ -69,33 +69,47 @@ impl Deletions {
 impl Replicas {
     /// Advances the start of each led log past the segments that were removed from all replicas.
     pub(super) fn skip_removed_starts(&mut self, cx: &mut Context) {
-        let damaged: BTreeSet<_> = self.scrubber.damaged().partitions().collect();
-        for id in damaged {
-            let start = self.partitions.get(id).and_then(|partition| partition.agreed_start(cx));
-            if let Some(start) = start
-                && let Some(Partition { log, .. }) = self.partitions.touch_id(id)
-            {
-                // If the high watermark is still below the start, a later check succeeds.
-                let _ = log.delete_records(cx.now, start, DeletionCause::FilesRemoved, &mut cx.ops);
+        let mut incomplete: BTreeSet<_> = self.scrubber.damaged().partitions().collect();
+        if cx.counters.replicas_shortened.get() > 0 {
+            let shortened = self.partitions.iter().filter(|partition| partition.log.is_shortened());
+            incomplete.extend(shortened.map(|partition| partition.id));
+        }
+
+        for id in incomplete {
+            if let Some(partition) = self.partitions.touch_id(id) {
+                partition.skip_removed_start(cx);
             }
         }
     }
 }
 
 impl Partition {
+    /// Advances the start past the records that no replica has, if this one leads.
+    pub(super) fn skip_removed_start(&mut self, cx: &mut Context) {
+        if let Some(start) = self.agreed_start(cx) {
+            // If the high watermark is still below the start, a later check succeeds.
+            let _ =
+                self.log.delete_records(cx.now, start, DeletionCause::FilesRemoved, &mut cx.ops);
+        }
+    }
+
     /// Returns the first offset that any replica has, if this one leads and its log starts earlier.
     fn agreed_start(&self, cx: &Context) -> Option<Offset> {
-        let Role::Leading(leading) = &self.replica.as_ref()?.role else { return None };
+        let Some(replica) = &self.replica else {
+            return self.log.is_shortened().then(|| self.log.log_start_offset());
+        };
+        let Role::Leading(leading) = &replica.role else { return None };
         // The backup of a compacted log may have the records, and a coordinator needs all of them.
         let may_have_backup = self.log.spec().config.cleanup_compact && cx.setup.tier.is_some();
         // A file of the only replica may have been moved briefly, so startup decides there.
-        let is_alone = cx.partition_metadata(self.id)?.replicas.len() == 1;
+        let is_alone =
+            cx.partition_metadata(self.id)?.replicas.len() == 1 && !self.log.is_shortened();
         if !self.is_open() || is_alone || may_have_backup || is_internal_topic(&self.topic) {
             return None;
         }
 
         let start = Offset(leading.earliest_held_offset(self.log.remaining_start_offset().0)?);
-        (start > self.log.log_start_offset()).then_some(start)
+        (start > self.log.partition_start_offset()).then_some(start)
     }
 
     /// Responds to a local deletion once all live replicas have applied it. After `wait_ms` the

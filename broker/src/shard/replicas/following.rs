@@ -55,6 +55,7 @@ use crate::shard::replicas::integrity::rebuild::Mismatch;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::reports::Reports;
+use crate::shard::replicas::space::Wait;
 use crate::shard::replicas::truncation::{Divergence, Truncation};
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
@@ -460,7 +461,7 @@ impl Replicas {
                 (State::Fetching, Some(partition))
                     if from.is_catching_up
                         && partition.is_below_high_watermark()
-                        && partition.awaits_room(cx) =>
+                        && partition.awaited_room(cx).is_some() =>
                 {
                     // The leader may delete what has been copied so far, which makes room.
                     *state = State::Trimming;
@@ -840,7 +841,13 @@ impl Replicas {
                     *state = State::BackingOff(cx.now.mono.plus_ms(SEEK_BACKOFF_MS));
                 } else if *state == State::Trimming {
                     // Records that were deleted on the leader free space here, too.
-                    *state = State::BackingOff(backoff_deadline(cx));
+                    let awaits_retention = partition.awaited_room(cx) == Some(Wait::Retention);
+                    let soon = cx.now.mono.plus_ms(SOON_MS);
+                    *state = State::BackingOff(if awaits_retention {
+                        soon
+                    } else {
+                        backoff_deadline(cx)
+                    });
                     let log_start = offset.min(partition.log.high_watermark());
                     // After a restart, only a fetch can bring the high watermark up to that start.
                     if partition.is_at_headroom()

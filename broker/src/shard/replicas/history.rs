@@ -62,18 +62,6 @@ impl Partition {
         );
     }
 
-    pub(super) fn log_shortening(&self, bytes: u64, below_offset: i64) {
-        info!(
-            target: target::STORAGE,
-            partition = self.name(),
-            event = "replica_shortened",
-            bytes,
-            below_offset,
-            "deleted records because the disk has reached millrace.retention.disk.percent, but \
-             only from this replica"
-        );
-    }
-
     /// Logs and counts the local copies that were dropped since the log had `previous_bytes`.
     pub(super) fn log_offload(&self, cx: &Context, previous_bytes: u64) {
         let bytes = previous_bytes.saturating_sub(self.log.size_bytes());

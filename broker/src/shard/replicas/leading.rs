@@ -26,6 +26,7 @@ use crate::shard::context::{
 use crate::shard::network::Network;
 use crate::shard::replicas::deletions::Deletions;
 use crate::shard::replicas::inherited::InheritedBatches;
+use crate::shard::replicas::space::{Wait, publish_waiting_copies};
 use crate::shard::replicas::throttles::{Backlog, ThrottledSides};
 use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
 
@@ -79,6 +80,8 @@ pub(crate) struct Replica {
     /// This is set while the balancer adds the replica.
     pub(super) backlog: Option<Box<Backlog>>,
     pub(super) catch_up: CatchUp,
+    /// The latest two times from a write until the ISR had it.
+    pub(super) replication_ns: [u64; 2],
     /// Whether the partition is in the list of those that the next periodic check examines.
     is_listed: bool,
 }
@@ -97,6 +100,7 @@ impl Replica {
             throttled_sides: ThrottledSides::default(),
             backlog: None,
             catch_up: CatchUp::default(),
+            replication_ns: [0; 2],
             is_listed: false,
         }
     }
@@ -245,6 +249,10 @@ impl Replicas {
             // This function is called again when the log is open.
             return;
         }
+        if cx.settings.retention_disk_percent.is_some() {
+            // The node may stop before the next survey records this.
+            partition.has_been_in_sync(cx);
+        }
         let Some(replica) = &mut partition.replica else { return };
         partition.log.set_replicated(metadata.replicas.len() > 1);
 
@@ -391,7 +399,9 @@ impl Replicas {
         if let Some(oldest) = replica.held.front()
             && oldest.end <= high_watermark.0
         {
-            self.coalescing.on_replicated(cx.now.mono.since(oldest.since));
+            let duration_ns = cx.now.mono.since(oldest.since);
+            replica.replication_ns = [duration_ns, replica.replication_ns[0]];
+            self.coalescing.on_replicated(duration_ns);
         }
         while let Some(HeldAppend { ticket, appended, since, .. }) =
             replica.held.pop_front_if(|held| held.end <= high_watermark.0)
@@ -437,9 +447,6 @@ impl Replicas {
                 self.advance_replica(cx, id);
                 if let Some(partition) = self.partitions.get_mut(id) {
                     partition.settle_deletions(cx);
-                    if partition.skip_unheld_start(cx) {
-                        self.partitions.touch_id(id);
-                    }
                 }
             }
         }
@@ -454,13 +461,7 @@ impl Replicas {
             self.count_replicas(cx);
 
             let had_unwritable = self.reports.has_unwritable();
-            self.reports.send(
-                cx,
-                &self.partitions,
-                &self.rebuilds,
-                &self.space,
-                self.opener.has_new_disks(),
-            );
+            self.reports.send(cx, &self.partitions, &self.rebuilds, self.opener.has_new_disks());
             if had_unwritable && !self.reports.has_unwritable() {
                 self.followers.resume(cx, &mut self.deadlines);
             }
@@ -490,6 +491,7 @@ impl Replicas {
         let mut ahead = 0;
         let mut waiting = 0;
         let mut without_room = 0;
+        let mut waiting_copies = Vec::new();
         for partition in self.partitions.iter() {
             let Some(replica) = &partition.replica else { continue };
             match &replica.role {
@@ -500,7 +502,10 @@ impl Replicas {
                 Role::Following { is_ahead, .. } => {
                     followed += 1;
                     ahead += u64::from(*is_ahead);
-                    without_room += u64::from(out_of_sync > 0 && partition.awaits_room(cx));
+                    if out_of_sync > 0 {
+                        without_room += u64::from(partition.awaited_room(cx) == Some(Wait::Move));
+                        waiting_copies.extend(partition.waiting_copy(cx));
+                    }
                 }
                 Role::Waiting => waiting += 1,
             }
@@ -513,6 +518,7 @@ impl Replicas {
             );
         }
         cx.counters.replicas_awaiting_room.set(without_room);
+        publish_waiting_copies(cx, waiting_copies);
         cx.counters.partitions_under_replicated.set(under_replicated);
         cx.counters.partitions_under_min_isr.set(under_min_isr);
         cx.counters.partitions_followed.set(followed);

@@ -18,7 +18,6 @@ use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::integrity::rebuild::Rebuilds;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
-use crate::shard::replicas::space::{Space, SpaceMessage};
 use crate::shard::replicas::{ReplicaNotice, Timer};
 
 /// Followers are checked this many times per `replica.lag.time.max.ms`, and at least every
@@ -185,15 +184,14 @@ impl Reports {
         cx: &mut Context,
         partitions: &Partitions,
         rebuilds: &Rebuilds,
-        space: &Space,
         has_new_disks: bool,
     ) {
         self.find_unwritable_dirs(cx, partitions);
         let mut reports = Vec::new();
         for partition in partitions.iter() {
-            reports.extend(
-                space.condition(cx, partition).map(|condition| plain_report(partition, condition)),
-            );
+            if partition.log.is_shortened() {
+                reports.push(plain_report(partition, Condition::Shortened));
+            }
             let Some(report) = self.report_of(cx, partition, rebuilds, has_new_disks) else {
                 reports.extend(download_report(partition));
                 continue;
@@ -211,9 +209,6 @@ impl Reports {
         let shortened =
             reports.iter().filter(|report| report.condition == Condition::Shortened).count();
         cx.counters.replicas_shortened.set(shortened as u64);
-        if shortened > 0 {
-            cx.send(ShardId(0), SpaceMessage::HasShortened);
-        }
 
         let is_making_way = !cx.setup.manages_own_quorum()
             && reports.iter().any(|report| {

@@ -4,38 +4,34 @@
 //!
 //! Log directories on one file system share a budget, and the first of them stands for the disk.
 
+mod copies;
 mod decision;
+mod history;
 mod peers;
 mod policy;
 mod retention;
 mod room;
-mod shortened;
 mod survey;
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(super) use copies::{Wait, publish_waiting_copies, room_for_moves};
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_engine::{DeletedRecords, DeletionCause, DiskUsage, Offset, SpaceLevel};
 use millrace_io::deadlines::earliest;
-use millrace_io::{Mono, ShardId};
-use millrace_net::messages::api_versions::{
-    ApiVersionsRequest, DiskDeletion, DiskReport, DiskShortage,
-};
+use millrace_io::{Completion, Mono, ShardId, Token};
+use millrace_net::messages::api_versions::{DiskDeletion, DiskReport, DiskShortage};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
-use millrace_replication::report::Condition;
-use millrace_wire::Uuid;
 use tracing::{info, warn};
 
-use self::peers::{Peers, REPORT_MS};
+use self::peers::{CONFIRM_MS, Peers, REPORT_MS};
 use self::retention::Rounds;
-use self::room::Room;
 use self::survey::Survey;
 use crate::logging::target;
-use crate::shard::context::{Context, Message, PartitionId};
+use crate::shard::context::{Context, Message, MessageBatch, PartitionId};
 use crate::shard::network::{Channel, Network, PeerEvent};
-use crate::shard::replicas::integrity::rebuild::Mismatch;
-use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::{Partition, ReplicaEvent, ReplicaMessage, Replicas, Timer};
 
 /// The logs on a disk that stays low on space are visited this often, in milliseconds.
@@ -52,18 +48,10 @@ pub(crate) enum SpaceMessage {
     Survey(usize, Box<Survey>),
     /// The receiver frees a partition's segments up to an offset.
     Evict(PartitionId, Offset),
-    /// The receiver frees a follower's segments up to an offset, which the partition keeps.
-    Shorten(PartitionId, Offset),
-    /// The receiver copies a shortened replica again.
-    Restore(PartitionId),
-    /// The replicas of these topics on the disk should not lead.
-    Yield { dir: usize, topics: Arc<BTreeSet<Uuid>> },
-    /// The sender has a shortened replica, which needs rounds even if retention by disk is off.
-    HasShortened,
     /// Another broker reports its disks to shard 0.
     Report(Box<DiskReport>),
-    /// A follower has deleted records, because most replicas lack room.
-    FollowerDeleted(DiskDeletion),
+    /// A follower requests a later start for a partition that the receiver leads.
+    StartRequested(DiskDeletion),
 }
 
 impl From<SpaceMessage> for Message {
@@ -79,6 +67,8 @@ pub(super) struct Space {
     peers: Peers,
     /// Until when shard 0 runs rounds and reports to the other brokers.
     active_until: Mono,
+    /// When a shortage that another broker has too is measured and reported again.
+    confirm_at: Mono,
     /// Whether `log.initial.task.delay.ms` has passed, before which no retention limit applies.
     has_retention_begun: bool,
 }
@@ -88,8 +78,6 @@ struct Disk {
     level: SpaceLevel,
     release_at: Mono,
     rounds: Rounds,
-    /// The topics of the latest [`SpaceMessage::Yield`].
-    yielding: Arc<BTreeSet<Uuid>>,
 }
 
 impl Space {
@@ -101,23 +89,11 @@ impl Space {
         self.has_retention_begun
     }
 
-    /// Returns why the controller should prefer other replicas as the leader, if it should.
-    pub(super) fn condition(&self, cx: &Context, partition: &Partition) -> Option<Condition> {
-        if partition.log.is_shortened() {
-            return Some(Condition::Shortened);
-        }
-
-        let is_yielding = self.disks.iter().any(|(dir, disk)| {
-            disk.yielding.contains(&partition.id.topic) && partition.is_on_disk_of(cx, *dir)
-        });
-        is_yielding.then_some(Condition::ShortOfSpace)
-    }
-
     /// Sends the reports that are due to the other brokers.
     fn report(&mut self, cx: &mut Context, network: &mut Network) {
         let shortage = |dir: usize| {
-            let (capacity, lacking) =
-                self.disks.get(&first_dir_on_disk(cx, dir))?.rounds.shortage();
+            let rounds = &self.disks.get(&first_dir_on_disk(cx, dir))?.rounds;
+            let (capacity, lacking) = rounds.shortage(&cx.disk_budgets[dir]);
             // A disk that has not been surveyed yet is omitted.
             (capacity > 0).then_some(DiskShortage {
                 directory_id: cx.directory_ids[dir]?,
@@ -128,9 +104,29 @@ impl Space {
 
         let disks: Vec<_> = cx.online_log_dirs().filter_map(shortage).collect();
         if !disks.is_empty() {
-            let shortened = self.disks.values().flat_map(|disk| disk.rounds.shortened());
-            self.peers.send(cx, network, &disks, shortened);
+            let arriving = self.disks.values().flat_map(|disk| disk.rounds.arriving());
+            self.peers.send(cx, network, &disks, arriving);
         }
+    }
+
+    /// Keeps a shortage current while another broker has one too. Returns when to call it again.
+    fn confirm_shortage(&mut self, cx: &Context) -> Option<Mono> {
+        let now = cx.now.mono;
+        let short = self.disks.iter().filter_map(|(dir, disk)| {
+            let budget = &cx.disk_budgets[*dir];
+            let (_, lacking) = disk.rounds.shortage(budget);
+            (lacking > 0).then_some(budget)
+        });
+        if !self.peers.is_any_lacking(now) || short.clone().next().is_none() {
+            return None;
+        }
+
+        if self.confirm_at <= now {
+            self.confirm_at = now.plus_ms(CONFIRM_MS);
+            short.for_each(|budget| budget.request_measurement());
+            self.peers.confirm_shortage(now);
+        }
+        Some(self.confirm_at)
     }
 }
 
@@ -140,54 +136,12 @@ fn first_dir_on_disk(cx: &Context, dir: usize) -> usize {
         .unwrap_or(dir)
 }
 
-/// Returns how much a move may add to a log directory before retention by disk would delete records.
-pub(super) fn room_for_moves(cx: &Context, dir: usize) -> u64 {
-    cx.disk_budgets.get(dir).map_or(u64::MAX, |budget| Room::for_moves(budget))
-}
-
 impl Partition {
     /// Makes the log count its writes in the budget of its log directory.
     pub(super) fn join_disk_budget(&mut self, cx: &Context) {
         if let Some(budget) = cx.disk_budgets.get(self.log_dir) {
             self.log.set_disk_budget(Arc::clone(budget), cx.id, is_internal_topic(&self.topic));
         }
-    }
-
-    /// Whether the replica is being added to a disk on which it would displace records or stop producers.
-    /// Otherwise the room that it needs is reserved.
-    #[cold]
-    pub(super) fn awaits_room(&self, cx: &Context) -> bool {
-        let own_id = BrokerId(cx.setup.node_id);
-        let is_being_added = cx.partition_metadata(self.id).is_some_and(|metadata| {
-            metadata.adding_replicas.contains(&own_id) && !metadata.isr.contains(&own_id)
-        });
-        if !is_being_added || is_internal_topic(&self.topic) || cx.disk_budgets.is_empty() {
-            return false;
-        }
-        let room = room_for_moves(cx, self.log_dir);
-        if room == 0 || self.log.disk_usage().level != SpaceLevel::Ample {
-            return true;
-        }
-
-        // The first fetch shows how many records there are, and how large they are.
-        let role = self.replica.as_ref().map(|replica| &replica.role);
-        let Some(Role::Following { high_watermark, .. }) = role else { return false };
-        let records = high_watermark.saturating_sub(self.log.log_end_offset().0).max(0);
-        let bytes = self.expected_stored_bytes(cx, self.estimate_bytes(records.unsigned_abs()));
-        let disk = first_dir_on_disk(cx, self.log_dir);
-        bytes > 0
-            && !cx.setup.shared.limits.incoming.reserve(cx.now.mono, self.id, disk, bytes, room)
-    }
-
-    /// Estimates the size of so many records from those that the log has.
-    fn estimate_bytes(&self, records: u64) -> u64 {
-        if !self.is_open() {
-            return 0;
-        }
-
-        let log = &self.log;
-        let local_records = log.log_end_offset().0.abs_diff(log.local_start_offset().0);
-        log.retained_bytes().div_ceil(local_records.max(1)).saturating_mul(records)
     }
 
     fn is_leading(&self) -> bool {
@@ -241,6 +195,7 @@ impl Replicas {
         if is_active {
             let blocked = self.space.disks.values().filter(|disk| disk.rounds.is_blocked());
             cx.counters.retention_disk_blocked.set(blocked.count() as u64);
+            next = earliest([next, self.space.confirm_shortage(cx)]);
             self.space.report(cx, network);
         }
         self.deadlines.reset(&mut self.space.check_at, next, Timer::Space);
@@ -256,15 +211,21 @@ impl Replicas {
     ) {
         match event {
             PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Disks(broker), broker),
-            PeerEvent::Ready => self.space.report(cx, network),
-            PeerEvent::Response(sent, frame) => {
-                if let Some(response) = sent.response::<ApiVersionsRequest>(frame) {
-                    self.space.peers.on_response(broker, &response);
-                }
-                self.space.report(cx, network);
-            }
+            PeerEvent::Ready | PeerEvent::Response(..) => self.space.report(cx, network),
             PeerEvent::Lost => {}
         }
+    }
+
+    /// Handles the read or a write of a disk's history.
+    pub(crate) fn on_space_completion(
+        &mut self,
+        cx: &Context,
+        token: Token,
+        completion: Completion<MessageBatch>,
+    ) {
+        let dir = token.seq as usize;
+        let rounds = &mut self.space.disks.entry(dir).or_default().rounds;
+        rounds.history_file.on_completion(cx, dir, completion);
     }
 
     /// Updates the health of a disk's logs, and has them release space while there is little.
@@ -318,39 +279,16 @@ impl Replicas {
                 rounds.on_survey(&cx.disk_budgets[dir], *survey);
             }
             SpaceMessage::Evict(id, end) => self.evict(cx, id, end),
-            SpaceMessage::Shorten(id, end) => self.shorten(cx, id, end),
-            SpaceMessage::Restore(id) => {
-                let partition = self.touch_open(id);
-                if partition.is_some_and(|partition| {
-                    partition.log.is_shortened() && !partition.is_leading()
-                }) {
-                    self.on_mismatch(cx, id, Mismatch::Shortened);
-                    self.followers.activate(id);
-                }
-            }
-            SpaceMessage::Yield { dir, topics } => {
-                self.space.disks.entry(dir).or_default().yielding = topics;
-                self.reports.check_soon(cx, &mut self.deadlines);
-            }
-            SpaceMessage::HasShortened => self.space.active_until = cx.now.mono.plus_ms(LINGER_MS),
             SpaceMessage::Report(mut report) => {
                 for deletion in std::mem::take(&mut report.deletions) {
                     let owner = cx.owner_of(PartitionId::new(deletion.topic_id, deletion.index));
-                    cx.send(owner, SpaceMessage::FollowerDeleted(deletion));
+                    cx.send(owner, SpaceMessage::StartRequested(deletion));
                 }
                 if self.space.peers.on_report(cx, *report) {
                     self.check_space_soon(cx);
                 }
             }
-            SpaceMessage::FollowerDeleted(deletion) => {
-                let id = PartitionId::new(deletion.topic_id, deletion.index);
-                let epoch = cx.partition_metadata(id).map(|metadata| metadata.leader_epoch);
-                if epoch == Some(deletion.leader_epoch)
-                    && cx.settings.retention_disk_percent.is_some()
-                {
-                    self.evict(cx, id, Offset(deletion.end_offset));
-                }
-            }
+            SpaceMessage::StartRequested(deletion) => self.on_start_requested(cx, &deletion),
         }
     }
 
@@ -361,23 +299,35 @@ impl Replicas {
 
     fn evict(&mut self, cx: &mut Context, id: PartitionId, end: Offset) {
         let Some(partition) = self.touch_open(id) else { return };
+        // Another replica may have been elected since the decision.
+        if !partition.is_leading() && partition.log.spec().config.tier.is_none() {
+            return;
+        }
 
         let bytes = partition.log.evict(cx.now, end, &mut cx.ops);
         cx.counters.retention_disk_deleted_bytes.add(bytes);
         self.assign_to_tier(cx, id);
     }
 
-    fn shorten(&mut self, cx: &mut Context, id: PartitionId, end: Offset) {
-        // The replica may have been elected since the decision.
-        let Some(partition) = self.touch_open(id).filter(|partition| !partition.is_leading())
-        else {
+    /// Moves the start to exactly the requested offset, because the follower's segments end elsewhere.
+    /// The follower has applied `millrace.retention.min.ms`, and stored the records after the leader.
+    fn on_start_requested(&mut self, cx: &mut Context, deletion: &DiskDeletion) {
+        let id = PartitionId::new(deletion.topic_id, deletion.index);
+        let Some(partition) = self.touch_open(id) else { return };
+        let is_allowed = partition.is_leading()
+            && partition.log.spec().leader_epoch.0 == deletion.leader_epoch
+            && partition.log.allows_deletion_for_space()
+            && cx.settings.retention_disk_percent.is_some();
+        if !is_allowed {
             return;
-        };
+        }
 
-        let bytes = partition.log.shorten(cx.now, end, &mut cx.ops);
-        if bytes > 0 {
+        let log = &mut partition.log;
+        let start = Offset(deletion.end_offset).min(log.high_watermark());
+        let earlier_bytes = log.retained_bytes();
+        if log.delete_records(cx.now, start, DeletionCause::RetentionDisk, &mut cx.ops).is_ok() {
+            let bytes = earlier_bytes.saturating_sub(log.retained_bytes());
             cx.counters.retention_disk_deleted_bytes.add(bytes);
-            partition.log_shortening(bytes, end.0);
         }
     }
 

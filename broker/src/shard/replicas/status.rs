@@ -9,6 +9,7 @@ use crate::metrics::findings::ReplicaFault;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::partitions::Availability;
+use crate::shard::replicas::space::Wait;
 
 impl Replicas {
     /// Publishes the moves and the faults. If a reader holds the lock of a list right now, the next
@@ -55,7 +56,7 @@ impl Replicas {
             for partition in self.partitions.iter() {
                 if partition.log.is_shortened() {
                     add(Check::ReplicaShortened, partition.id);
-                } else if partition.awaits_room(cx) {
+                } else if partition.awaited_room(cx) == Some(Wait::Move) {
                     add(Check::MoveAwaitsRoom, partition.id);
                 }
             }

@@ -28,6 +28,11 @@ impl NodeRequests {
         self.connections.store(count, Ordering::Relaxed);
     }
 
+    /// Returns the bytes in flight. They may lack up to two steps for each shard.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
     }

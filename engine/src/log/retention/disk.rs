@@ -236,7 +236,17 @@ impl Log {
             .reduce(|sum, segment| SegmentUsage { bytes: sum.bytes + segment.bytes, ..segment })
     }
 
-    /// Like [`Self::evict`], but the partition's start stays, because other replicas keep the records.
+    /// Returns whether the configuration lets retention by disk delete records once they are old enough.
+    pub fn allows_deletion_for_space(&self) -> bool {
+        let config = &self.spec.config;
+        config.tier.is_none()
+            && config.cleanup_delete
+            && !config.cleanup_compact
+            && config.retention_min_ms.is_some()
+    }
+
+    /// Like [`Self::evict`], but the partition's start stays. The broker does not call this, because the
+    /// replica would have to leave its ISR.
     pub fn shorten<M>(&mut self, now: Now, end: Offset, ops: &mut Vec<Op<M>>) -> u64 {
         let Some(SegmentUsage { end, bytes, eviction, .. }) = self.evictable(now, end) else {
             return 0;

@@ -1,10 +1,10 @@
-//! Lets a replica delete its oldest segments without moving the partition's start.
+//! Opens a log whose oldest segments an earlier version has deleted without moving the partition's start.
 //!
 //! ```text
 //! partition start ── only on other replicas ── log start ── in this log ── log end
 //! ```
 //!
-//! An empty marker file is durable before the first segment goes, so no later process mistakes the
+//! An empty marker file was durable before the first segment went, so no later process mistakes the
 //! log's start for the partition's. Such a process assumes offset 0 until another replica corrects it.
 
 use bytes::Bytes;

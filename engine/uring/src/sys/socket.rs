@@ -4,7 +4,7 @@ use std::ffi::c_int;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
-use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -18,6 +18,9 @@ use super::{check, grow, retry_while_held};
 /// How long `bind` retries an address that is in use. The rings of a killed process were measured
 /// to close within 0.1 s.
 const IN_USE_WAIT: Duration = Duration::from_secs(3);
+
+/// The option that ends a fixed size of a socket's buffers, since Linux 5.14.
+const SO_BUF_LOCK: c_int = 72;
 
 /// Creates a listening socket. Accepted sockets inherit TCP_NODELAY, keepalive and the buffer sizes
 /// from it.
@@ -200,11 +203,23 @@ fn set_receive_buffer(fd: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
 
 /// Lets the kernel size the receive buffer again, and leaves the send buffer as it is.
 fn resume_receive_autotuning(fd: BorrowedFd<'_>) -> io::Result<()> {
-    const SO_BUF_LOCK: c_int = 72;
     const SOCK_SNDBUF_LOCK: u32 = 1;
 
     let [locks] = option::<1>(fd, libc::SOL_SOCKET, SO_BUF_LOCK)?;
     set_option(fd, libc::SOL_SOCKET, SO_BUF_LOCK, (locks & SOCK_SNDBUF_LOCK) as usize)
+}
+
+/// Returns whether a receive buffer can become large again after a limit. Before Linux 5.14, its size
+/// stays fixed, and `net.core.rmem_max` caps it.
+pub fn can_enlarge_receive_buffers() -> bool {
+    const LARGE_BYTES: usize = 4 << 20;
+
+    let Ok(socket) = Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None) else {
+        return false;
+    };
+    let granted = socket.set_recv_buffer_size(LARGE_BYTES).and_then(|()| socket.recv_buffer_size());
+    granted.is_ok_and(|bytes| bytes >= LARGE_BYTES)
+        || resume_receive_autotuning(socket.as_fd()).is_ok()
 }
 
 /// Applies a limit. Errors are ignored, because a socket works correctly without it.

@@ -159,6 +159,24 @@ impl MeasuredCluster {
         self.0.nodes[node].world.stall_shard(ShardId(shard), until);
     }
 
+    /// Sets the delay of each direction between a node and all others.
+    pub fn set_distance(&mut self, node: usize, ms: u64) {
+        for other in (0..self.0.nodes.len()).filter(|other| *other != node) {
+            self.0.network.set_delay(self.0.now, node, other, ms * MS);
+            self.0.network.set_delay(self.0.now, other, node, ms * MS);
+        }
+    }
+
+    /// Makes a node count as short of CPU time.
+    pub fn saturate(&mut self, node: usize) {
+        self.0.nodes[node].is_cpu_saturated = true;
+    }
+
+    /// Returns the simulated time.
+    pub const fn now_ms(&self) -> u64 {
+        self.0.now / MS
+    }
+
     /// Lets time pass.
     pub fn pause(&mut self, ms: u64) {
         self.0.pause(ms).expect("the nodes run");

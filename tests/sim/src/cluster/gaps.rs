@@ -272,6 +272,8 @@ impl Run {
         let node = 1 + self.cluster.rng.index(REPLICAS - 1);
         self.cluster.nodes[node].lose_power(self.cluster.now + SECOND);
         self.remove_first_segments(node, 1);
+        // Only the leader's first response shows the node what it has lost.
+        self.cluster.rules.set_stale(Some(node));
     }
 
     fn remove_first_segments(&mut self, node: usize, count: usize) {

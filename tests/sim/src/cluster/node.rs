@@ -652,11 +652,15 @@ impl Node {
     }
 
     pub(super) fn logs_of(&self, name: &'static str) -> impl Iterator<Item = (i32, &Log)> {
+        self.all_logs()
+            .filter(move |(topic, ..)| *topic == name)
+            .map(|(_, index, log)| (index, log))
+    }
+
+    /// Returns the topic, the index and the log of each open replica.
+    pub(super) fn all_logs(&self) -> impl Iterator<Item = (&str, i32, &Log)> {
         let logs = self.shards.iter().flat_map(Shard::logs);
-        let open = logs.filter(move |(topic, _, log)| {
-            *topic == name && log.is_running() && !log.is_being_truncated()
-        });
-        open.map(|(_, index, log)| (index, log))
+        logs.filter(|(.., log)| log.is_running() && !log.is_being_truncated())
     }
 
     /// Returns the bytes of all segments of a partition of the clients' topic.

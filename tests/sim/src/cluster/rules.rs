@@ -9,6 +9,7 @@
 //! - Below the high watermark, all replicas have the same bytes permanently and know their epochs.
 //!   The high watermark does not decrease within an epoch.
 //! - Every ISR member has all records below the highest high watermark so far.
+//! - No ISR member starts later than a leader has, unless the topic's own retention lets it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,6 +17,7 @@ use std::ops::Range;
 use millrace_engine::{BatchIter, LeaderEpoch, Log, Offset};
 use millrace_quorum::{Quorum, RoleName};
 use millrace_replication::{BrokerId, Image};
+use millrace_wire::Uuid;
 
 use super::SECOND;
 use super::controller::partitions_of;
@@ -65,6 +67,10 @@ pub(super) struct Rules {
     image_offsets: BTreeMap<usize, i64>,
     /// The committed records of each partition.
     committed: BTreeMap<i32, CommittedPrefix>,
+    /// The highest start offset that a leader has had, by topic and partition.
+    starts: BTreeMap<(Uuid, i32), Offset>,
+    /// The first tier of each topic. Once that is deleted, each replica starts at its first local segment.
+    first_tiers: BTreeMap<Uuid, u64>,
     /// The latest high watermark of each replica, by node and partition.
     watermarks: BTreeMap<(usize, i32), Watermark>,
     /// The registrations of nodes that have lost records. The controller learns of it with the next one.
@@ -86,6 +92,8 @@ impl Default for Rules {
             voters: BTreeMap::new(),
             image_offsets: BTreeMap::new(),
             committed: BTreeMap::new(),
+            starts: BTreeMap::new(),
+            first_tiers: BTreeMap::new(),
             watermarks: BTreeMap::new(),
             excused: Vec::new(),
             stale: None,
@@ -142,6 +150,8 @@ impl Rules {
         for (partition, log) in node.logs() {
             has_advanced |= self.on_log(node, partition, log)?;
         }
+
+        self.check_starts(node)?;
 
         // A new image or high watermark changes what every ISR member must have.
         let affected = if has_advanced { nodes } else { std::slice::from_ref(node) };
@@ -285,6 +295,47 @@ impl Rules {
         Ok(has_advanced)
     }
 
+    /// Checks that a node has each partition whose ISR it is in from the start, in all topics.
+    fn check_starts(&mut self, node: &Node) -> Result<(), String> {
+        let id = id_of(node.index);
+        for (name, index, log) in node.all_logs() {
+            let start = log.log_start_offset();
+            let tier = log.spec().config.tier.map(|tier| tier.id);
+            if start == Offset(0) && tier.is_none() {
+                continue;
+            }
+            let Some(topic) = node.image().and_then(|image| image.topic(name)) else { continue };
+            if let Some(tier) = tier {
+                self.first_tiers.entry(topic.id).or_insert(tier);
+            }
+            if self.first_tiers.get(&topic.id).copied() != tier {
+                continue;
+            }
+
+            let highest = self.starts.entry((topic.id, index)).or_default();
+            if topic.partition(index).is_some_and(|partition| partition.leader == id) {
+                *highest = start.max(*highest);
+            }
+            let highest = *highest;
+
+            let is_in_isr = || {
+                let current =
+                    self.newest.topic_by_id(topic.id).and_then(|topic| topic.partition(index));
+                current.is_some_and(|partition| partition.isr.contains(&id))
+            };
+            if start > highest && is_in_isr() && !may_expire_alone(log) && !self.is_excused(node) {
+                return Err(format!(
+                    "{name}-{index}: {id} is in sync from {start}, not from {highest}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_excused(&self, node: &Node) -> bool {
+        self.excused.contains(&self.registration(node.index)) || self.is_stale(node.index)
+    }
+
     /// Checks that a node has all committed records of each partition whose ISR it is in. A node
     /// from which a fault has taken records is exempt.
     fn check_isr(&self, node: &Node) -> Result<(), String> {
@@ -296,11 +347,7 @@ impl Rules {
                 partitions_of(&self.newest)
                     .any(|partition| partition.index == index && partition.isr.contains(&id))
             };
-            if end < high_watermark
-                && is_in_isr()
-                && !self.excused.contains(&self.registration(node.index))
-                && !self.is_stale(node.index)
-            {
+            if end < high_watermark && is_in_isr() && !self.is_excused(node) {
                 return Err(format!(
                     "partition {index}: {id} is in sync with {end} of {high_watermark} records"
                 ));
@@ -308,6 +355,17 @@ impl Rules {
         }
         Ok(())
     }
+}
+
+/// Whether a follower may have applied `retention.ms` or `retention.bytes` before its leader, as in Kafka.
+fn may_expire_alone(log: &Log) -> bool {
+    const DAY_MS: u64 = 86_400_000;
+
+    let config = &log.spec().config;
+    let is_short =
+        config.retention_bytes.is_some() || config.retention_ms.is_some_and(|ms| ms < DAY_MS);
+    // The default of a week passes only while a cluster is off, and then all records expire.
+    config.cleanup_delete && (is_short || log.log_start_offset() == log.log_end_offset())
 }
 
 /// Returns the offsets and the leader epoch of each batch.

@@ -11,7 +11,7 @@ fn check(seed: u64) {
 }
 
 #[test]
-fn a_foreign_file_shortens_one_replica_until_it_is_copied_again() {
+fn a_foreign_file_takes_one_node_out_of_its_isrs_and_deletes_nothing() {
     check(0);
 }
 
@@ -21,7 +21,7 @@ fn a_shortened_leader_makes_readers_wait_and_shortens_no_follower() {
 }
 
 #[test]
-fn a_small_disk_does_not_limit_the_others() {
+fn the_smallest_disk_decides_for_all_replicas_also_after_its_absence() {
     check(2);
 }
 
@@ -46,8 +46,38 @@ fn one_wrong_clock_expires_nothing_but_a_month_of_downtime_does() {
 }
 
 #[test]
+fn a_shortened_follower_stays_out_of_the_isr_until_it_is_complete() {
+    check(7);
+}
+
+#[test]
+fn an_equal_new_disk_gets_in_sync_and_a_smaller_one_waits_for_a_trim() {
+    check(8);
+}
+
+#[test]
+fn a_file_that_visits_each_node_makes_no_majority() {
+    check(9);
+}
+
+#[test]
+fn a_lowered_size_counts_as_other_files_also_after_a_restart() {
+    check(10);
+}
+
+#[test]
+fn other_files_on_all_disks_move_the_start_without_a_refused_write() {
+    check(11);
+}
+
+#[test]
+fn clocks_that_step_together_expire_nothing() {
+    check(12);
+}
+
+#[test]
 fn compressed_segments_let_a_disk_hold_more_than_its_size() {
-    let outcome = play(10, None);
+    let outcome = play(24, None);
     assert_eq!(outcome.violation, None);
     assert!(outcome.compression.compressed > 0);
 }

@@ -126,17 +126,23 @@ fn an_idle_follower_backs_off_until_its_provisional_records_are_replaced() -> Ch
         upload_one_batch(&mut run)?;
     }
 
+    // A larger step would pause expiry.
+    while run.clock_ms(0) < NOW_MS + 571_000 {
+        (0..3).for_each(|node| run.advance_clock(node, 14_000));
+        run.pass(1_100)?;
+    }
+
     // The segment expires on the followers only. Nodes tolerate clocks that differ this little.
     let leader = run.leader(TIERED);
     let step_ms = NOW_MS + 600_001 - run.clock_ms(leader);
-    run.advance_clock(leader, step_ms - 29_000);
+    run.advance_clock(leader, step_ms - 25_000);
     for follower in (0..3).filter(|node| *node != leader) {
         run.advance_clock(follower, step_ms);
     }
     run.settle()?;
     assert!(run.logs().all(|log| log.size_bytes() > 0));
 
-    run.advance_clock(leader, 29_000);
+    run.advance_clock(leader, 25_000);
     run.wait("the segments are deleted", |run| run.logs().all(|log| log.size_bytes() == 0))
 }
 

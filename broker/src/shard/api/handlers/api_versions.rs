@@ -112,7 +112,7 @@ impl Handler<'_> {
             finalized_features_epoch: self.cx.image.offset(),
             finalized_features: self.finalized_features(),
             responder,
-            clock_ms: if is_node { self.cx.system_now().wall.0 } else { 0 },
+            clock_ms: if is_node { self.cx.reported_clock_ms() } else { 0 },
             padding: body.padding,
             ..Default::default()
         };

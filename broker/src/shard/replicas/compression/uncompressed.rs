@@ -141,7 +141,7 @@ impl Partition {
     }
 
     /// Returns the length of the closed segments that have not been tried yet.
-    pub(super) fn backlog_bytes(&self) -> u64 {
+    pub(crate) fn backlog_bytes(&self) -> u64 {
         self.uncompressed.as_ref().map_or(0, |state| self.log.sealed_bytes_from(state.next))
     }
 

@@ -64,6 +64,12 @@ impl Stage {
         let must_leave = matches!(remedy, Some(Remedy::InPlace | Remedy::Rebuild));
 
         match self {
+            // The partition's start has reached that of the log.
+            Self::Outside { since, mismatch: Some(Mismatch::Shortened) }
+                if !partitions.get(id).is_some_and(|partition| partition.log.is_shortened()) =>
+            {
+                Self::Outside { since, mismatch: None }.next(cx, partitions, damaged, id)
+            }
             Self::Outside { since, mismatch }
                 if !is_leader && (must_leave || mismatch.is_some()) =>
             {
@@ -92,7 +98,7 @@ pub(in crate::shard::replicas) enum Mismatch {
     BehindCompaction,
     /// It starts later, although no retention applies.
     MissingStart,
-    /// It has deleted its oldest records for lack of room.
+    /// An earlier version has deleted its oldest records for lack of room.
     Shortened,
 }
 
@@ -148,11 +154,6 @@ impl Rebuilds {
             Some(stage) => self.stages.insert(id, stage),
             None => self.stages.remove(&id),
         };
-    }
-
-    /// Whether a replica is being copied again, or has left its ISR for that.
-    pub(in crate::shard::replicas) fn is_copying_any(&self) -> bool {
-        !self.permits.is_empty() || self.stages.keys().any(|id| self.is_withdrawn(*id))
     }
 
     /// Whether a follower must not fetch.
@@ -233,15 +234,19 @@ impl Rebuilds {
             return Some(Disposal::Keep);
         };
 
-        let (permit, disposal) = match budget.begin_rebuild(stored_bytes(cx, &partition.log)) {
+        // A shortened log keeps what it has until the whole partition fits.
+        let mut bytes = stored_bytes(cx, &partition.log);
+        if mismatch == Some(Mismatch::Shortened) {
+            if partition.awaited_room(cx).is_some() {
+                return None;
+            }
+            bytes = bytes.saturating_add(partition.missing_bytes(cx));
+        }
+
+        let (permit, disposal) = match budget.begin_rebuild(bytes) {
             Ok(permit) => (permit, Disposal::Keep),
             Err(RebuildRefusal::Busy) => {
                 self.without_space.remove(&id);
-                return None;
-            }
-            // A shortened replica is more useful in the ISR than waiting for space.
-            Err(RebuildRefusal::NoSpace) if mismatch == Some(Mismatch::Shortened) => {
-                self.set_stage(id, None);
                 return None;
             }
             Err(RebuildRefusal::NoSpace) => {
@@ -295,7 +300,7 @@ impl Rebuilds {
     }
 }
 
-/// Whether a log is only an outdated prefix of what enough in-sync replicas have. Its
+/// Whether a log is only a part of what enough in-sync replicas have. It is shortened, or its
 /// leader has accepted its last epoch and has committed records beyond its end.
 fn is_superseded(cx: &Context, partition: &Partition, mismatch: Option<Mismatch>) -> bool {
     let (Some(replica), Some(metadata)) = (&partition.replica, cx.partition_metadata(partition.id))
@@ -304,7 +309,8 @@ fn is_superseded(cx: &Context, partition: &Partition, mismatch: Option<Mismatch>
     };
     // A second in-sync replica covers damage on the leader, which a follower cannot see.
     let copies_min = replica.min_isr.max(2).min(metadata.replicas.len().saturating_sub(1)).max(1);
-    mismatch == Some(Mismatch::BehindCompaction) && metadata.isr.len() >= copies_min
+    matches!(mismatch, Some(Mismatch::BehindCompaction | Mismatch::Shortened))
+        && metadata.isr.len() >= copies_min
 }
 
 /// Whether a replica still has to catch up, and has a leader from which it can.
@@ -359,8 +365,7 @@ impl Replicas {
             self.reports.check_soon(cx, &mut self.deadlines);
         }
         if let Some(Stage::Outside {
-            mismatch: mismatch @ Some(Mismatch::BehindCompaction | Mismatch::Shortened),
-            ..
+            mismatch: mismatch @ Some(Mismatch::BehindCompaction), ..
         }) = self.rebuilds.stages.get_mut(&id)
             && let Some(partition) = self.partitions.get(id)
             && cx.partition_metadata(id).is_some_and(|metadata| {
@@ -369,6 +374,11 @@ impl Replicas {
         {
             // The new leader may have the deletions, or lack records. A fetch compares the logs again.
             *mismatch = None;
+        }
+
+        let is_shortened = self.partitions.get(id).is_some_and(|found| found.log.is_shortened());
+        if is_shortened && !self.rebuilds.is_withdrawn(id) {
+            self.on_mismatch(cx, id, Mismatch::Shortened);
         }
 
         self.scrubber().retry_repairs(cx, id);
@@ -438,7 +448,7 @@ impl Replicas {
         let reason = match mismatch {
             Some(Mismatch::BehindCompaction) => "was behind for longer than delete.retention.ms",
             Some(Mismatch::MissingStart) => "lacks the first offsets of a compacted log",
-            Some(Mismatch::Shortened) => "has room again for the records that it had deleted",
+            Some(Mismatch::Shortened) => "lacks the oldest records of its partition",
             None => "cannot be repaired in place",
         };
         let fate = match &old {

@@ -1,37 +1,14 @@
-//! Decides what a replica may do with a segment for which its disk has no room.
+//! Decides whether a partition's start moves past a segment for which a disk has no room.
 //!
-//! The first row that applies decides.
+//! The first row that applies decides. A replica never deletes a segment alone.
 //!
-//! | Evidence | Remedy |
+//! | Evidence | The start |
 //! | --- | --- |
-//! | The replica is being added, or has no leader | Wait |
-//! | It is complete, and most replicas lack room | Delete |
-//! | It is complete, half lack room, and the others are down and had no larger disks | Delete |
-//! | The shortage is small or brief | Wait |
-//! | It leads, or most replicas would be shortened | Hand over |
-//! | Its leader is complete | Shorten |
-//! | Otherwise | Wait |
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remedy {
-    /// The partition's start moves, on all replicas.
-    Delete,
-    /// Only this replica deletes the segment.
-    Shorten,
-    /// The replica keeps the segment, and leaves the leadership to others.
-    HandOver,
-    Wait,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Leader,
-    Follower {
-        has_complete_leader: bool,
-    },
-    /// The replica is being added, or has no leader.
-    Inactive,
-}
+//! | The replica has not been in sync on the disk | Stays |
+//! | The disk's logs alone exceed their limit | Moves |
+//! | Most replicas lack room | Moves |
+//! | Half lack room, the others are absent and would lack it too, and the disk is nearly full | Moves |
+//! | Otherwise | Stays |
 
 /// What is known about the disk of another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,75 +16,58 @@ pub(super) enum PeerRoom {
     /// It has room, or nothing shows otherwise.
     Enough,
     Lacking,
-    /// Its broker is fenced, and it last had no more capacity than this disk has now.
-    DownAndNoLarger,
+    /// It is down or is still copying, and has no more capacity than this disk has now.
+    AbsentAndNoLarger,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Evidence<'a> {
-    pub(super) role: Role,
-    pub(super) is_shortened: bool,
+    pub(super) has_been_in_sync: bool,
+    pub(super) exceeds_own_limit: bool,
+    /// Whether more than half of the space that should stay free is used.
+    pub(super) is_nearly_full: bool,
     /// The other replicas, without those that are being added.
     pub(super) peers: &'a [PeerRoom],
-    pub(super) shortened_peers: usize,
-    /// Whether this disk has lacked clearly more room than the others for a while.
-    pub(super) is_short_alone: bool,
 }
 
 /// Implements the module's table.
-pub(super) fn decide(evidence: Evidence<'_>) -> Remedy {
-    let Evidence { role, is_shortened, peers, shortened_peers, is_short_alone } = evidence;
+pub(super) fn moves_start(evidence: Evidence<'_>) -> bool {
+    let Evidence { has_been_in_sync, exceeds_own_limit, is_nearly_full, peers } = evidence;
     let replicas = peers.len() + 1;
     let lacking = peers.iter().filter(|peer| **peer == PeerRoom::Lacking).count() + 1;
-    let is_agreed =
-        2 * lacking > replicas || 2 * lacking == replicas && !peers.contains(&PeerRoom::Enough);
-    let is_minority = is_shortened || 2 * (shortened_peers + 1) <= replicas;
+    let is_undisputed = 2 * lacking == replicas && !peers.contains(&PeerRoom::Enough);
+    let is_agreed = 2 * lacking > replicas || is_undisputed && is_nearly_full;
 
-    match role {
-        Role::Inactive => Remedy::Wait,
-        // The oldest segment of a shortened replica lies in the middle of the other logs.
-        _ if is_agreed && !is_shortened => Remedy::Delete,
-        _ if !is_short_alone => Remedy::Wait,
-        _ if !is_minority => Remedy::HandOver,
-        Role::Leader => Remedy::HandOver,
-        Role::Follower { has_complete_leader: true } => Remedy::Shorten,
-        Role::Follower { has_complete_leader: false } => Remedy::Wait,
-    }
+    has_been_in_sync && (exceeds_own_limit || is_agreed)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::PeerRoom::{DownAndNoLarger, Enough, Lacking};
+    use super::PeerRoom::{AbsentAndNoLarger, Enough, Lacking};
     use super::*;
 
     const ALONE: Evidence<'_> = Evidence {
-        role: Role::Follower { has_complete_leader: true },
-        is_shortened: false,
+        has_been_in_sync: true,
+        exceeds_own_limit: false,
+        is_nearly_full: true,
         peers: &[Enough, Enough],
-        shortened_peers: 0,
-        is_short_alone: true,
     };
 
     #[test]
     fn each_row_of_the_table_holds() {
+        let new = Evidence { has_been_in_sync: false, ..ALONE };
         for (evidence, expected) in [
-            (Evidence { role: Role::Inactive, peers: &[Lacking], ..ALONE }, Remedy::Wait),
-            (Evidence { role: Role::Leader, peers: &[], ..ALONE }, Remedy::Delete),
-            (Evidence { peers: &[Lacking, Enough], ..ALONE }, Remedy::Delete),
-            (Evidence { peers: &[DownAndNoLarger], ..ALONE }, Remedy::Delete),
-            (Evidence { is_short_alone: false, ..ALONE }, Remedy::Wait),
-            (Evidence { shortened_peers: 1, ..ALONE }, Remedy::HandOver),
-            (Evidence { role: Role::Leader, ..ALONE }, Remedy::HandOver),
-            (ALONE, Remedy::Shorten),
-            (Evidence { peers: &[Enough], ..ALONE }, Remedy::Shorten),
-            (Evidence { peers: &[DownAndNoLarger, Enough], ..ALONE }, Remedy::Shorten),
-            (Evidence { peers: &[Lacking, Lacking], is_shortened: true, ..ALONE }, Remedy::Shorten),
-            (
-                Evidence { role: Role::Follower { has_complete_leader: false }, ..ALONE },
-                Remedy::Wait,
-            ),
+            (Evidence { exceeds_own_limit: true, peers: &[Lacking], ..new }, false),
+            (Evidence { exceeds_own_limit: true, ..ALONE }, true),
+            (Evidence { peers: &[], ..ALONE }, true),
+            (Evidence { peers: &[Lacking, Enough], ..ALONE }, true),
+            (Evidence { peers: &[AbsentAndNoLarger], ..ALONE }, true),
+            (ALONE, false),
+            (Evidence { peers: &[AbsentAndNoLarger], is_nearly_full: false, ..ALONE }, false),
+            (Evidence { peers: &[Enough], ..ALONE }, false),
+            (Evidence { peers: &[AbsentAndNoLarger, Enough], ..ALONE }, false),
         ] {
-            assert_eq!(decide(evidence), expected, "{evidence:?}");
+            assert_eq!(moves_start(evidence), expected, "{evidence:?}");
         }
     }
 }

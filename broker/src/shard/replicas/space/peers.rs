@@ -8,39 +8,53 @@ use std::collections::{BTreeMap, BTreeSet};
 use millrace_engine::Offset;
 use millrace_io::Mono;
 use millrace_net::messages::api_versions::{
-    ApiVersionsRequest, ApiVersionsResponse, DiskDeletion, DiskReport, DiskShortage,
-    ShortenedReplica,
+    ApiVersionsRequest, DiskDeletion, DiskReport, DiskShortage, ShortenedReplica,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::image::Partition;
 
 use super::decision::PeerRoom;
-use super::room::Room;
+use super::room::Shortages;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::network::{Channel, Network, greeting};
 
 /// The interval between two reports without a change, in milliseconds.
 pub(super) const REPORT_MS: u64 = 1_000;
-/// A reported shortage counts for this many milliseconds.
-const VALID_MS: u64 = 3 * REPORT_MS;
-/// The timeout of a report, and the wait for a broker's first one, in milliseconds.
+/// The same interval while both brokers lack room, each time after a new measurement.
+pub(super) const CONFIRM_MS: u64 = 100;
+/// The measurement in such a report is at most this old.
+const MEASUREMENT_AGE_NS: u64 = 250_000_000;
+/// A report counts for this many milliseconds.
+pub(super) const VALID_MS: u64 = 3 * REPORT_MS;
+/// The timeout of a report, in milliseconds.
 const TIMEOUT_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
 struct Received {
     at: Mono,
+    /// When the report before this one arrived. The broker sent this one after the response to that.
+    previous_at: Mono,
     disks: Vec<DiskShortage>,
-    shortened: BTreeSet<PartitionId>,
+    /// The replicas that have not been in sync on their disk.
+    arriving: BTreeSet<PartitionId>,
+}
+
+impl Received {
+    fn is_valid(&self, now: Mono) -> bool {
+        now < self.at.plus_ms(VALID_MS)
+    }
+
+    fn lacks_room(&self, now: Mono) -> bool {
+        self.is_valid(now) && self.disks.iter().any(|disk| disk.lacking_bytes > 0)
+    }
 }
 
 #[derive(Debug, Default)]
 struct Recipient {
-    /// Whether it is Apache Kafka or an earlier version, which send no reports.
-    is_legacy: bool,
     sent_disks: Vec<DiskShortage>,
-    /// When the next report with the shortened replicas is due.
+    /// When the next report with the arriving replicas is due.
     complete_at: Mono,
-    /// What this broker has deleted from partitions that the recipient leads.
+    /// The starts that this broker requests for partitions that the recipient leads.
     deletions: BTreeMap<PartitionId, DiskDeletion>,
 }
 
@@ -48,8 +62,6 @@ struct Recipient {
 pub(super) struct Peers {
     received: BTreeMap<BrokerId, Received>,
     recipients: BTreeMap<BrokerId, Recipient>,
-    /// When this broker began to report.
-    since: Option<Mono>,
 }
 
 impl Peers {
@@ -61,83 +73,84 @@ impl Peers {
         }
 
         let received = self.received.entry(broker).or_default();
+        received.previous_at = received.at;
         received.at = cx.now.mono;
-        if let Some(shortened) = report.shortened {
+        if let Some(arriving) = report.shortened {
             let id = |replica: &ShortenedReplica| PartitionId::new(replica.topic_id, replica.index);
-            received.shortened = shortened.iter().map(id).collect();
+            received.arriving = arriving.iter().map(id).collect();
         }
         std::mem::replace(&mut received.disks, report.disks) != received.disks
     }
 
-    /// Handles the response to a report. Every version that knows reports also sends its time.
-    pub(super) fn on_response(&mut self, broker: BrokerId, response: &ApiVersionsResponse) {
-        let Some(recipient) = self.recipients.get_mut(&broker) else { return };
-        recipient.is_legacy = response.error_code == 0 && response.clock_ms == 0;
-        if recipient.is_legacy {
-            self.received.remove(&broker);
-        }
+    /// Whether a broker uses retention by disk and can be reached, so that it would follow a request.
+    pub(super) fn is_reporting(&self, now: Mono, broker: BrokerId) -> bool {
+        self.received.get(&broker).is_some_and(|received| received.is_valid(now))
+    }
+
+    pub(super) fn is_any_lacking(&self, now: Mono) -> bool {
+        self.received.values().any(|received| received.lacks_room(now))
     }
 
     /// Returns whether a broker's replica still lacks room after `freed` bytes are gone.
+    ///
+    /// A shortage counts only as far as the local disk has had it too, since before that broker
+    /// measured its own. One file that moves between the nodes therefore makes no majority.
     pub(super) fn room(
         &self,
         cx: &Context,
-        partition: &Partition,
+        id: PartitionId,
         broker: BrokerId,
         freed: u64,
-        local: Room,
+        capacity: u64,
+        shortages: &Shortages,
     ) -> PeerRoom {
-        let is_down = cx.image.broker(broker).is_none_or(|broker| broker.fenced);
-        let Some(Received { at, disks, .. }) = self.received.get(&broker) else {
-            // A broker that cannot report is taken to have an equal disk without other files.
-            let is_legacy =
-                self.recipients.get(&broker).is_some_and(|recipient| recipient.is_legacy);
-            return if local.is_dedicated && is_down {
-                PeerRoom::DownAndNoLarger
-            } else if local.is_dedicated && is_legacy {
-                PeerRoom::Lacking
-            } else {
-                PeerRoom::Enough
-            };
-        };
+        let partition = cx.partition_metadata(id).expect("the caller has found it");
+        let Some(received) = self.received.get(&broker) else { return PeerRoom::Enough };
         // The metadata may not name the directory of a broker that has only one.
         let directory = partition.directory(broker);
-        let Some(disk) =
-            disks.iter().find(|disk| disks.len() == 1 || disk.directory_id == directory)
-        else {
-            return PeerRoom::Enough;
-        };
+        let is_used =
+            |disk: &&DiskShortage| received.disks.len() == 1 || disk.directory_id == directory;
+        let Some(disk) = received.disks.iter().find(is_used) else { return PeerRoom::Enough };
 
         let unsigned = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
-        if at.plus_ms(VALID_MS) > cx.now.mono && unsigned(disk.lacking_bytes) > freed {
+        let other_capacity = unsigned(disk.capacity_bytes);
+        let is_no_larger = other_capacity / 10 * 9 <= capacity;
+        if received.arriving.contains(&id) {
+            // A smaller disk may be the wrong one.
+            let is_equal = is_no_larger && capacity / 10 * 9 <= other_capacity;
+            return if is_equal { PeerRoom::AbsentAndNoLarger } else { PeerRoom::Enough };
+        }
+
+        let measured_after = Mono(received.previous_at.0.saturating_sub(MEASUREMENT_AGE_NS));
+        let lacking_bytes = unsigned(disk.lacking_bytes).min(shortages.least_since(measured_after));
+        if received.is_valid(cx.now.mono) && lacking_bytes > freed {
             PeerRoom::Lacking
-        } else if is_down && unsigned(disk.capacity_bytes) / 10 * 9 <= local.capacity {
-            PeerRoom::DownAndNoLarger
+        } else if is_no_larger && cx.image.broker(broker).is_none_or(|broker| broker.fenced) {
+            PeerRoom::AbsentAndNoLarger
         } else {
             PeerRoom::Enough
         }
     }
 
-    /// Whether a broker's replica has the partition's oldest records. A broker that never reports,
-    /// such as Apache Kafka, shortens nothing.
-    pub(super) fn is_complete(&self, now: Mono, broker: BrokerId, id: PartitionId) -> bool {
-        match self.received.get(&broker) {
-            Some(received) => !received.shortened.contains(&id),
-            None => self.since.is_some_and(|since| since.plus_ms(TIMEOUT_MS) <= now),
-        }
-    }
-
-    /// Has the leader repeat a follower's deletion, so that all replicas gain the room. If that is
-    /// lost, a later deletion covers it.
-    pub(super) fn notify_leader(&mut self, partition: &Partition, id: PartitionId, end: Offset) {
+    /// Requests that the leader moves a partition's start. If that is lost, the next round repeats it.
+    pub(super) fn request_start(&mut self, partition: &Partition, id: PartitionId, start: Offset) {
         if let Some(leader) = self.recipients.get_mut(&partition.leader) {
             let deletion = DiskDeletion {
                 topic_id: id.topic,
                 index: id.index,
                 leader_epoch: partition.leader_epoch,
-                end_offset: end.0,
+                end_offset: start.0,
             };
             leader.deletions.insert(id, deletion);
+        }
+    }
+
+    /// Makes the next report due to each broker that lacks room.
+    pub(super) fn confirm_shortage(&mut self, now: Mono) {
+        for (broker, recipient) in &mut self.recipients {
+            if self.received.get(broker).is_some_and(|received| received.lacks_room(now)) {
+                recipient.sent_disks.clear();
+            }
         }
     }
 
@@ -145,7 +158,6 @@ impl Peers {
     pub(super) fn connect(&mut self, cx: &mut Context, network: &mut Network, is_reporting: bool) {
         let mut wanted = BTreeSet::new();
         if is_reporting {
-            self.since.get_or_insert(cx.now.mono);
             let others = cx.image.brokers().filter(|broker| broker.id.0 != cx.setup.node_id);
             wanted.extend(others.filter(|broker| !broker.fenced).map(|broker| broker.id));
         }
@@ -166,7 +178,7 @@ impl Peers {
         cx: &mut Context,
         network: &mut Network,
         disks: &[DiskShortage],
-        shortened: impl Iterator<Item = PartitionId> + Clone,
+        arriving: impl Iterator<Item = PartitionId> + Clone,
     ) {
         for (broker, recipient) in &mut self.recipients {
             let channel = Channel::Disks(*broker);
@@ -187,7 +199,7 @@ impl Peers {
             let disk_report = DiskReport {
                 broker_id: cx.setup.node_id,
                 disks: disks.to_vec(),
-                shortened: is_complete.then(|| shortened.clone().map(replica).collect()),
+                shortened: is_complete.then(|| arriving.clone().map(replica).collect()),
                 deletions: std::mem::take(&mut recipient.deletions).into_values().collect(),
             };
             // The greeting of a channel has request number 0.

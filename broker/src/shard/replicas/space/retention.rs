@@ -1,7 +1,7 @@
 //! The rounds of retention by disk, which shard 0 runs for each disk.
 //!
 //! ```text
-//! all shards survey their logs ─▶ measure again ─▶ how much? ─▶ which segments? ─▶ on which replicas?
+//! all shards survey their logs ─▶ measure again ─▶ how much? ─▶ which segments? ─▶ may the start move?
 //!          survey.rs                                room.rs        policy.rs          decision.rs
 //! ```
 
@@ -11,28 +11,26 @@ use std::sync::Arc;
 use millrace_engine::{DiskBudget, DiskUsage, Eviction, SpaceLevel};
 use millrace_io::Mono;
 use millrace_replication::BrokerId;
-use millrace_wire::Uuid;
 use tracing::{info, warn};
 
 use super::SpaceMessage;
-use super::decision::{Evidence, Remedy, Role, decide};
-use super::peers::{Peers, REPORT_MS};
+use super::decision::{Evidence, moves_start};
+use super::history::{FILE_NAME, HistoryFile};
+use super::peers::{Peers, REPORT_MS, VALID_MS};
 use super::policy::{self, Choice};
-use super::room::{Limiter, Room};
-use super::shortened::{ShortenedLog, restorable};
+use super::room::{Limiter, OwnLimit, Room, Shortages};
 use super::survey::Survey;
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
+use crate::shard::replicas::compression::sizes::scale;
 
 /// The pause between two rounds, in milliseconds. It grows with the segments that a round lists.
 const PAUSE_MS: u64 = 20;
 const SEGMENTS_PER_PAUSE_MS: u64 = 20;
 /// The pause on a disk with room, in milliseconds.
 const IDLE_MS: u64 = 5_000;
-/// How long a disk beyond its tolerance waits for the others, in milliseconds.
-const ALONE_MS: u64 = 5_000;
-/// The same wait once half of the reserve is used.
-const URGENT_ALONE_MS: u64 = 250;
+/// A disk counts as short once it has lacked room that others have for this many milliseconds.
+const SHORT_MS: u64 = 5_000;
 /// How long the other brokers' reports may take to reflect a deletion, in milliseconds.
 const FEEDBACK_MS: u64 = 3 * REPORT_MS;
 
@@ -57,8 +55,13 @@ enum Obstacle {
     Protected,
     #[error("deleting records does not free enough space; check for snapshots and other files")]
     Futile,
-    #[error("most replicas have room or are down, and no complete one can take over from this one")]
-    Replicas,
+    #[error(
+        "other files take its room, and no records are deleted for them unless most replicas lack \
+         room too; the node leaves its ISRs when the disk is full"
+    )]
+    OtherFiles,
+    #[error("the leaders of its largest topics are down, or do not use this setting")]
+    Leaders,
 }
 
 /// The bytes of the chosen segments, by their fate.
@@ -68,7 +71,6 @@ struct Outcome {
     deleted: u64,
     /// The other replicas have room for these.
     disputed: u64,
-    has_shortened: bool,
 }
 
 /// The state of retention on one disk.
@@ -84,28 +86,29 @@ pub(super) struct Rounds {
     percent: Option<u64>,
     limiter: Limiter,
     room: Room,
-    shortened: BTreeMap<PartitionId, ShortenedLog>,
-    /// The shortage that the other brokers are sent, and until when a smaller one does not replace it.
-    lacking: (u64, Mono),
+    own_limit: OwnLimit,
+    pub(super) history_file: HistoryFile,
+    /// The replicas that have not been in sync on the disk.
+    arriving: BTreeSet<PartitionId>,
+    shortages: Shortages,
     /// The size of the logs before recent deletions, and until when reports may not reflect those.
     before_deletions: Option<(u64, Mono)>,
-    /// Since when the disk has lacked more than its tolerance although other replicas have room.
-    alone_since: Option<Mono>,
-    /// Since when the disk has had room for complete replicas.
-    room_since: Option<Mono>,
-    /// The topics whose replicas on this disk should not lead.
-    yielding: BTreeSet<Uuid>,
+    /// Whether the latest round found only segments for which the other replicas have room.
+    is_disputed: bool,
+    /// Since when other files have left the logs less than their own limit, and no majority agrees.
+    short_since: Option<Mono>,
     obstacle: Option<Obstacle>,
 }
 
 impl Rounds {
-    /// Returns the disk's capacity, and the bytes that it lacks for complete replicas.
-    pub(super) const fn shortage(&self) -> (u64, u64) {
-        (self.room.capacity, self.lacking.0)
+    /// Returns the disk's capacity, and the bytes that it lacks at its latest measurement.
+    pub(super) fn shortage(&self, budget: &DiskBudget) -> (u64, u64) {
+        let estimate = Room::new(budget.usage(), budget.logs().bytes);
+        (self.room.capacity, self.shortages.latest().min(estimate.excess()))
     }
 
-    pub(super) fn shortened(&self) -> impl Iterator<Item = PartitionId> + Clone {
-        self.shortened.keys().copied()
+    pub(super) fn arriving(&self) -> impl Iterator<Item = PartitionId> + Clone {
+        self.arriving.iter().copied()
     }
 
     pub(super) const fn is_blocked(&self) -> bool {
@@ -120,8 +123,9 @@ impl Rounds {
         dir: usize,
         usage: DiskUsage,
     ) -> Option<Mono> {
+        self.history_file.advance(cx, dir, usage.total_bytes);
         match self.stage {
-            Stage::Idle => return self.maybe_begin(cx, dir, usage),
+            Stage::Idle => return self.maybe_begin(cx, peers, dir, usage),
             Stage::Measuring(earlier) if usage.measurements > earlier => {
                 self.finish(cx, peers, dir, usage);
             }
@@ -130,14 +134,25 @@ impl Rounds {
         None
     }
 
-    fn maybe_begin(&mut self, cx: &mut Context, dir: usize, usage: DiskUsage) -> Option<Mono> {
+    fn maybe_begin(
+        &mut self,
+        cx: &mut Context,
+        peers: &Peers,
+        dir: usize,
+        usage: DiskUsage,
+    ) -> Option<Mono> {
         if std::mem::replace(&mut self.percent, usage.percent_max) != usage.percent_max {
             self.limiter = Limiter::default();
             self.due_at = cx.now.mono;
         }
 
         let estimate = Room::new(usage, cx.disk_budgets[dir].logs().bytes);
-        let begins_at = if estimate.excess() > 0 { self.next_at } else { self.due_at };
+        // Other files can keep a disk above the percentage for good, which needs no frequent rounds.
+        let is_settled = self.is_disputed
+            && estimate.stored <= self.own_limit.bytes
+            && !peers.is_any_lacking(cx.now.mono);
+        let is_urgent = estimate.excess() > 0 && !is_settled;
+        let begins_at = if is_urgent { self.next_at } else { self.due_at };
         if cx.now.mono < begins_at {
             return Some(begins_at);
         }
@@ -168,63 +183,83 @@ impl Rounds {
     }
 
     fn finish(&mut self, cx: &mut Context, peers: &mut Peers, dir: usize, usage: DiskUsage) {
-        let survey = std::mem::take(&mut self.survey);
+        let mut survey = std::mem::take(&mut self.survey);
         let segments: usize = survey.logs.iter().map(|(_, segments)| segments.len()).sum();
         let now = cx.now.mono;
         self.stage = Stage::Idle;
         self.next_at = now.plus_ms(PAUSE_MS + segments as u64 / SEGMENTS_PER_PAUSE_MS);
         self.due_at = now.plus_ms(REPORT_MS);
-        if self.lacking.1 <= now {
-            self.lacking.0 = 0;
-        }
 
         // Other topics would pay for a flooding one that is not open yet. On a full disk, it
         // may need space to open.
         if survey.is_partial && usage.level != SpaceLevel::Full {
-            return;
+            return self.shortages.record(now, 0, 2 * VALID_MS);
         }
 
         let budget = Arc::clone(&cx.disk_budgets[dir]);
+        let stored = budget.logs().bytes;
         let free_bytes = usage.free_bytes.saturating_add(survey.freeing_bytes);
-        self.room = Room::new(DiskUsage { free_bytes, ..usage }, budget.logs().bytes)
+        self.room = Room::new(DiskUsage { free_bytes, ..usage }, stored)
             .expecting(survey.saving_bytes, usage.headroom_bytes());
-        self.shortened = survey.shortened;
+        let size_bytes = cx.setup.shared.limits.disks.with(dir, |disk| disk.history.size_bytes);
+        self.own_limit = OwnLimit::new(usage, stored, size_bytes);
+        self.arriving = std::mem::take(&mut survey.arriving);
 
         let wanted = self.limiter.limit(now, self.room, budget.written_bytes(), usage.level);
         let bytes = wanted.min(self.surveyed_bytes);
+        let lacks_leaders = protect_leaderless(cx, peers, &mut survey.logs);
         let choices =
             policy::plan(&survey.logs, bytes, self.room.capacity, survey.totals.tiered_bytes);
-        let yielding_before = self.yielding.len();
-        let outcome = self.free(cx, peers, &choices);
 
+        // Only the stored history shows whether other data has lowered the disk's size.
+        let required = stored.saturating_sub(survey.extra_bytes);
+        let is_known = self.history_file.is_read();
+        let own_excess = if is_known { required.saturating_sub(self.own_limit.bytes) } else { 0 };
+        let outcome = self.free(cx, peers, &choices, own_excess);
         self.update_shortage(now, wanted, outcome);
-        if self.yielding.len() != yielding_before {
-            self.announce_yielding(cx, dir, yielding_before);
-        }
-        // A round in which the limiter allows nothing shows nothing new about the topics.
-        let is_protected =
-            if bytes > 0 { choices.is_empty() } else { self.obstacle == Some(Obstacle::Protected) };
-        self.set_obstacle(cx, dir, self.find_obstacle(now, is_protected, outcome));
 
-        if !survey.is_rebuilding {
-            self.maybe_restore(cx, peers);
-        }
-        if self.lacking.0 == 0 && self.room.excess() == 0 && self.shortened.is_empty() {
+        // A round in which the limiter allows nothing shows nothing new about the topics.
+        let protection = if bytes == 0 {
+            self.obstacle
+                .filter(|obstacle| matches!(obstacle, Obstacle::Protected | Obstacle::Leaders))
+        } else {
+            choices.is_empty().then_some(if lacks_leaders {
+                Obstacle::Leaders
+            } else {
+                Obstacle::Protected
+            })
+        };
+        self.set_obstacle(cx, dir, self.find_obstacle(now, protection, outcome), size_bytes);
+
+        cx.setup.shared.limits.disks.with(dir, |disk| {
+            disk.extra_bytes = survey.extra_bytes;
+            disk.has_nothing_to_delete =
+                matches!(self.obstacle, Some(Obstacle::Protected | Obstacle::Futile));
+            disk.used_permille = scale(1_000, required, self.own_limit.bytes);
+            disk.topics = if usage.percent_max.is_some() { survey.topics } else { BTreeSet::new() };
+        });
+        if self.room.excess() == 0 && self.arriving.is_empty() {
             self.due_at = now.plus_ms(IDLE_MS);
         }
     }
 
-    /// Frees the chosen segments as far as the other replicas allow. Those that must stay are not
-    /// replaced by others, so that no topic pays for having fewer replicas.
-    fn free(&mut self, cx: &mut Context, peers: &mut Peers, choices: &[Choice]) -> Outcome {
+    /// Frees the chosen segments as far as that is allowed. Those that must stay are not replaced by
+    /// others, so that no topic pays for having fewer replicas.
+    fn free(
+        &mut self,
+        cx: &mut Context,
+        peers: &mut Peers,
+        choices: &[Choice],
+        own_excess: u64,
+    ) -> Outcome {
         let now = cx.now.mono;
         self.before_deletions.take_if(|(_, until)| *until <= now);
         let unreported =
             self.before_deletions.map_or(0, |(stored, _)| stored.saturating_sub(self.room.stored));
 
+        let own_id = BrokerId(cx.setup.node_id);
         let mut outcome = Outcome::default();
         let mut evictions = BTreeMap::new();
-        let mut shortenings = BTreeMap::new();
         for &Choice { partition: id, end, bytes, eviction } in choices {
             // The topic may have been deleted since the survey.
             let Some(metadata) = cx.partition_metadata(id) else { continue };
@@ -234,163 +269,124 @@ impl Rounds {
                 continue;
             }
 
-            let remedy = self.remedy(cx, peers, id, unreported + outcome.deleted);
-            if remedy == Remedy::Delete {
-                outcome.deleted += bytes;
-                evictions.insert(id, end);
-                peers.notify_leader(metadata, id, end);
-                self.before_deletions.get_or_insert((self.room.stored, now.plus_ms(FEEDBACK_MS)));
+            let freed = unreported + outcome.deleted;
+            let others = metadata
+                .replicas
+                .iter()
+                .filter(|broker| **broker != own_id && !metadata.adding_replicas.contains(broker));
+            let room = |broker: &BrokerId| {
+                peers.room(cx, id, *broker, freed, self.room.capacity, &self.shortages)
+            };
+            let evidence = Evidence {
+                has_been_in_sync: !self.arriving.contains(&id),
+                exceeds_own_limit: own_excess > outcome.offloaded + outcome.deleted,
+                is_nearly_full: self.room.excess().saturating_sub(outcome.deleted)
+                    > self.room.reserve / 2,
+                peers: &others.map(room).collect::<Vec<_>>(),
+            };
+            if !moves_start(evidence) {
+                outcome.disputed += bytes;
                 continue;
             }
 
-            outcome.disputed += bytes;
-            if remedy != Remedy::Wait {
-                self.yielding.insert(id.topic);
-            }
-            if remedy == Remedy::Shorten {
-                outcome.has_shortened = true;
-                shortenings.insert(id, end);
+            outcome.deleted += bytes;
+            self.before_deletions.get_or_insert((self.room.stored, now.plus_ms(FEEDBACK_MS)));
+            if metadata.leader == own_id {
+                evictions.insert(id, end);
+            } else {
+                peers.request_start(metadata, id, end);
             }
         }
 
         for (id, end) in evictions {
             cx.send(cx.owner_of(id), SpaceMessage::Evict(id, end));
         }
-        for (id, end) in shortenings {
-            cx.send(cx.owner_of(id), SpaceMessage::Shorten(id, end));
-        }
         outcome
     }
 
-    /// Collects the evidence on a partition, whose other replicas are about to gain `freed` bytes.
-    fn remedy(&self, cx: &Context, peers: &Peers, id: PartitionId, freed: u64) -> Remedy {
-        let metadata = cx.partition_metadata(id).expect("the caller has found it");
-        let own_id = BrokerId(cx.setup.node_id);
-        let now = cx.now.mono;
-        let counts = |broker: &BrokerId| {
-            metadata.replicas.contains(broker) && !metadata.adding_replicas.contains(broker)
-        };
-
-        let role = if metadata.leader == BrokerId::NONE || !counts(&own_id) {
-            Role::Inactive
-        } else if metadata.leader == own_id {
-            Role::Leader
-        } else {
-            Role::Follower { has_complete_leader: peers.is_complete(now, metadata.leader, id) }
-        };
-        let others =
-            || metadata.replicas.iter().filter(|broker| **broker != own_id && counts(broker));
-        let room = |broker: &BrokerId| peers.room(cx, metadata, *broker, freed, self.room);
-        let is_urgent = self.room.excess() >= self.room.reserve / 2;
-
-        decide(Evidence {
-            role,
-            is_shortened: self.shortened.contains_key(&id),
-            peers: &others().map(room).collect::<Vec<_>>(),
-            shortened_peers: others()
-                .filter(|broker| !peers.is_complete(now, **broker, id))
-                .count(),
-            is_short_alone: self
-                .is_alone_for(now, if is_urgent { URGENT_ALONE_MS } else { ALONE_MS }),
-        })
-    }
-
-    fn is_alone_for(&self, now: Mono, ms: u64) -> bool {
-        self.alone_since.is_some_and(|since| since.plus_ms(ms) <= now)
-    }
-
-    /// Updates what the disk lacks. The records that it has dropped alone still count.
     fn update_shortage(&mut self, now: Mono, wanted: u64, outcome: Outcome) {
-        let missing =
-            self.shortened.values().map(|log| log.missing_bytes).fold(0, u64::saturating_add);
-        let with_missing =
-            |bytes: u64| bytes.saturating_add(missing).saturating_sub(self.room.spare());
         // Room that no deletion here would gain is no reason for others to delete.
-        let deletable =
+        let lacking =
             wanted.saturating_sub(outcome.offloaded).min(outcome.deleted + outcome.disputed);
-        let lacking = with_missing(deletable);
-        let lacking_alone = with_missing(deletable.saturating_sub(outcome.deleted));
+        self.shortages.record(now, lacking, 2 * VALID_MS);
+        self.is_disputed = outcome.disputed > 0 && outcome.offloaded + outcome.deleted == 0;
 
-        // The other replicas must see a shortage even if this round has ended it.
-        if lacking >= self.lacking.0 {
-            self.lacking = (lacking, now.plus_ms(REPORT_MS));
-        }
-
-        if lacking_alone > self.room.tolerance() {
-            self.alone_since.get_or_insert(now);
+        let is_short = self.room.capacity < self.own_limit.tolerated_bytes
+            && lacking.saturating_sub(outcome.deleted) > self.room.tolerance();
+        if is_short {
+            self.short_since.get_or_insert(now);
         } else {
-            self.alone_since = None;
-        }
-        if lacking_alone == 0 {
-            self.yielding.clear();
-        }
-
-        if self.room.spare() > missing.saturating_add(self.room.tolerance()) {
-            self.room_since.get_or_insert(now);
-        } else {
-            self.room_since = None;
+            self.short_since = None;
         }
     }
 
-    fn announce_yielding(&self, cx: &mut Context, dir: usize, previous_count: usize) {
-        let path = cx.setup.log_dirs[dir].path.display();
-        if self.yielding.is_empty() {
-            info!(target: target::STORAGE, "{path}: the disk has as much room as those of other replicas again");
-        } else if previous_count == 0 {
-            warn!(
-                target: target::STORAGE,
-                event = "disk_short",
-                "{path}: the disk lacks room that other replicas have, so its largest topics are \
-                 led elsewhere and keep fewer records here"
-            );
-        }
-
-        let topics = Arc::new(self.yielding.clone());
-        cx.send_all(|| SpaceMessage::Yield { dir, topics: Arc::clone(&topics) });
-    }
-
-    /// Has one shortened replica copied again, if the disk has room for that.
-    fn maybe_restore(&self, cx: &mut Context, peers: &Peers) {
-        let Some(since) = self.room_since else { return };
-        let now = cx.now.mono;
-        let mut logs = restorable(&self.shortened, self.room.spare(), now.since(since) / 1_000_000);
-        if let Some((id, _)) = logs.find(|(id, leader)| peers.is_complete(now, *leader, *id)) {
-            cx.send(cx.owner_of(id), SpaceMessage::Restore(id));
-        }
-    }
-
-    fn find_obstacle(&self, now: Mono, is_protected: bool, outcome: Outcome) -> Option<Obstacle> {
+    fn find_obstacle(
+        &self,
+        now: Mono,
+        protection: Option<Obstacle>,
+        outcome: Outcome,
+    ) -> Option<Obstacle> {
         if self.room.excess() == 0 {
             None
-        } else if is_protected {
-            Some(Obstacle::Protected)
+        } else if protection == Some(Obstacle::Protected) {
+            protection
         } else if self.room.excess() <= self.room.tolerance() || outcome.offloaded > 0 {
             // Tiered copies wait for their upload, and count as protected if that takes too long.
             None
         } else if self.limiter.is_futile() {
             Some(Obstacle::Futile)
         } else {
-            let is_stuck = outcome.disputed > 0 && !outcome.has_shortened;
-            (is_stuck && self.is_alone_for(now, 2 * ALONE_MS)).then_some(Obstacle::Replicas)
+            let is_short = self.short_since.is_some_and(|since| since.plus_ms(SHORT_MS) <= now);
+            protection.or(is_short.then_some(Obstacle::OtherFiles))
         }
     }
 
-    fn set_obstacle(&mut self, cx: &Context, dir: usize, obstacle: Option<Obstacle>) {
+    fn set_obstacle(
+        &mut self,
+        cx: &Context,
+        dir: usize,
+        obstacle: Option<Obstacle>,
+        size_bytes: u64,
+    ) {
         if std::mem::replace(&mut self.obstacle, obstacle) == obstacle {
             return;
         }
 
         let path = cx.setup.log_dirs[dir].path.display();
-        if let Some(obstacle) = obstacle {
+        let Some(obstacle) = obstacle else {
+            return info!(target: target::STORAGE, "{path}: retention by disk is no longer blocked");
+        };
+
+        let is_short = obstacle == Obstacle::OtherFiles;
+        warn!(
+            target: target::STORAGE,
+            event = if is_short { "disk_short" } else { "retention_blocked" },
+            "{path}: the disk has reached millrace.retention.disk.percent, but {obstacle}"
+        );
+        if is_short && cx.disk_budgets[dir].usage().total_bytes < size_bytes / 10 * 9 {
             warn!(
                 target: target::STORAGE,
-                event = "retention_blocked",
-                "{path}: the disk has reached millrace.retention.disk.percent, but {obstacle}"
+                "{path}: the disk once had {size_bytes} bytes, and the difference counts as other \
+                 files; if it is smaller for good, stop the node and remove {FILE_NAME}"
             );
-        } else {
-            info!(target: target::STORAGE, "{path}: retention by disk is no longer blocked");
         }
     }
+}
+
+/// Keeps the records of the logs whose leader would not move their start. Returns whether there are any.
+fn protect_leaderless(cx: &Context, peers: &Peers, logs: &mut policy::Logs) -> bool {
+    let mut has_any = false;
+    for (id, segments) in logs {
+        let leader = cx.partition_metadata(*id).map_or(BrokerId::NONE, |metadata| metadata.leader);
+        if leader.0 == cx.setup.node_id || peers.is_reporting(cx.now.mono, leader) {
+            continue;
+        }
+
+        for segment in segments {
+            has_any |= segment.eviction.take_if(|eviction| *eviction == Eviction::Delete).is_some();
+        }
+    }
+    has_any
 }
 
 #[cfg(test)]
@@ -400,18 +396,19 @@ mod tests {
     #[test]
     fn only_a_disk_that_nothing_relieves_reports_an_obstacle() {
         let disputed = Outcome { disputed: 1, ..Outcome::default() };
-        for (stored, is_protected, outcome, alone_ms, expected) in [
-            (800, true, disputed, 60_000, None),
-            (810, true, disputed, 0, Some(Obstacle::Protected)),
-            (850, false, disputed, 60_000, None),
-            (860, false, disputed, ALONE_MS, None),
-            (860, false, disputed, 60_000, Some(Obstacle::Replicas)),
-            (860, false, Outcome { offloaded: 1, ..disputed }, 60_000, None),
-            (860, false, Outcome { has_shortened: true, ..disputed }, 60_000, None),
+        let [protected, leaders] = [Obstacle::Protected, Obstacle::Leaders].map(Some);
+        for (stored, protection, outcome, short_ms, expected) in [
+            (800, protected, disputed, 60_000, None),
+            (810, protected, disputed, 0, protected),
+            (850, leaders, disputed, 60_000, None),
+            (860, leaders, disputed, 0, leaders),
+            (860, None, disputed, SHORT_MS - 1, None),
+            (860, None, disputed, SHORT_MS, Some(Obstacle::OtherFiles)),
+            (860, None, Outcome { offloaded: 1, ..disputed }, 60_000, None),
         ] {
-            let room = Room { stored, capacity: 1000, reserve: 200, is_dedicated: true };
-            let rounds = Rounds { room, alone_since: Some(Mono(0)), ..Rounds::default() };
-            let obstacle = rounds.find_obstacle(Mono(0).plus_ms(alone_ms), is_protected, outcome);
+            let room = Room { stored, capacity: 1000, reserve: 200 };
+            let rounds = Rounds { room, short_since: Some(Mono(0)), ..Rounds::default() };
+            let obstacle = rounds.find_obstacle(Mono(0).plus_ms(short_ms), protection, outcome);
             assert_eq!(obstacle, expected, "{stored}, {outcome:?}");
         }
     }

@@ -1,5 +1,7 @@
 //! How much room the logs on a disk have, and how far deleting them helps.
 
+use std::collections::VecDeque;
+
 use millrace_engine::{DiskBudget, DiskUsage, SpaceLevel};
 use millrace_io::Mono;
 
@@ -14,8 +16,6 @@ pub(super) struct Room {
     pub(super) capacity: u64,
     /// The part of the capacity that should stay free.
     pub(super) reserve: u64,
-    /// Whether other files take at most a fifth of the disk.
-    pub(super) is_dedicated: bool,
 }
 
 impl Room {
@@ -25,8 +25,7 @@ impl Room {
         }
 
         let capacity = stored.saturating_add(usage.free_bytes);
-        let is_dedicated = capacity >= usage.total_bytes / 5 * 4;
-        Self { stored, capacity, reserve: usage.reserve_bytes(capacity), is_dedicated }
+        Self { stored, capacity, reserve: usage.reserve_bytes(capacity) }
     }
 
     /// Returns the room for a replica that moves here, to which tiered copies give way.
@@ -54,9 +53,52 @@ impl Room {
         (self.capacity - self.stored).saturating_sub(self.reserve)
     }
 
-    /// Returns the excess up to which a disk waits for the others, because equal disks differ a little.
+    /// Returns an excess that is normal, because equal disks differ a little.
     pub(super) fn tolerance(self) -> u64 {
         (self.capacity / 20).min(self.reserve / 2)
+    }
+}
+
+/// What the logs on a disk may take, whatever other files there are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct OwnLimit {
+    pub(super) bytes: u64,
+    /// That limit with its [`Room::tolerance`].
+    pub(super) tolerated_bytes: u64,
+}
+
+impl OwnLimit {
+    /// `size_bytes` is the largest size that the file system has reported.
+    pub(super) fn new(usage: DiskUsage, stored: u64, size_bytes: u64) -> Self {
+        // A file system that compresses holds more than its size.
+        let reported = Room::new(usage, stored).capacity.max(usage.total_bytes);
+        let capacity = reported.saturating_add(size_bytes.saturating_sub(usage.total_bytes));
+        let empty = Room { stored: 0, capacity, reserve: usage.reserve_bytes(capacity) };
+        Self { bytes: empty.spare(), tolerated_bytes: empty.spare() + empty.tolerance() }
+    }
+}
+
+/// What a disk has lacked in its recent rounds, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Shortages(VecDeque<(Mono, u64)>);
+
+impl Shortages {
+    /// Adds the result of a round. The results of the last `kept_ms` stay, and one before them.
+    pub(super) fn record(&mut self, now: Mono, bytes: u64, kept_ms: u64) {
+        while self.0.get(1).is_some_and(|(at, _)| at.plus_ms(kept_ms) < now) {
+            self.0.pop_front();
+        }
+        self.0.push_back((now, bytes));
+    }
+
+    pub(super) fn latest(&self) -> u64 {
+        self.0.back().map_or(0, |(_, bytes)| *bytes)
+    }
+
+    /// Returns what the disk has lacked in every round from the last one before `time` on.
+    pub(super) fn least_since(&self, time: Mono) -> u64 {
+        let Some(first) = self.0.iter().rposition(|(at, _)| *at <= time) else { return 0 };
+        self.0.range(first..).map(|(_, bytes)| *bytes).min().unwrap_or(0)
     }
 }
 
@@ -135,16 +177,28 @@ mod tests {
         for (stored, saving, excess) in
             [(900, 0, 150), (900, 100, 50), (900, 600, 0), (995, 600, 45)]
         {
-            let room = Room { stored, capacity: 1000, reserve: 250, is_dedicated: true };
+            let room = Room { stored, capacity: 1000, reserve: 250 };
             assert_eq!(room.expecting(saving, 5).excess(), excess, "{stored}, {saving}");
         }
+    }
+
+    #[test]
+    fn only_what_a_disk_has_lacked_all_the_time_counts() {
+        let at = |ms| Mono(0).plus_ms(ms);
+        let mut shortages = Shortages::default();
+        for (ms, bytes) in [(1_000, 7), (5_000, 3), (6_000, 900), (6_100, 800)] {
+            shortages.record(at(ms), bytes, 500);
+        }
+
+        let least = [4_999, 5_999, 6_000].map(|ms| shortages.least_since(at(ms)));
+        assert_eq!((least, shortages.latest()), ([0, 3, 800], 800));
     }
 
     /// Returns a function from the seconds and the stored, free and written bytes to the deletion.
     fn limiter(level: SpaceLevel) -> impl FnMut(u64, u64, u64, u64) -> u64 {
         let mut limiter = Limiter::default();
         move |seconds, stored, free, written| {
-            let room = Room { stored, capacity: stored + free, reserve: 400, is_dedicated: true };
+            let room = Room { stored, capacity: stored + free, reserve: 400 };
             limiter.limit(Mono(0).plus_ms(seconds * 1_000), room, written, level)
         }
     }
@@ -188,5 +242,26 @@ mod tests {
         };
         assert_eq!(Room::new(usage, 1_000_000_000).spare(), 500_000_000);
         assert_eq!(Room::new(usage, 4_000_000_000).excess(), 250_000_000);
+    }
+
+    #[test]
+    fn other_data_never_lowers_the_limit_of_the_logs() {
+        const GB: u64 = 1_000_000_000;
+        for (situation, total, free, stored, expected) in [
+            ("the logs are alone", 20, 16, 4, 15),
+            ("another file takes the rest", 20, 0, 4, 15),
+            ("another dataset has lowered the size", 5, 1, 4, 15),
+            ("the file system compresses", 20, 10, 30, 30),
+            ("both of these", 11, 1, 30, 30),
+        ] {
+            let usage = DiskUsage {
+                total_bytes: total * GB,
+                free_bytes: free * GB,
+                percent_max: Some(80),
+                ..DiskUsage::default()
+            };
+            let limit = OwnLimit::new(usage, stored * GB, 20 * GB);
+            assert_eq!(limit.bytes, expected * GB, "{situation}");
+        }
     }
 }

@@ -1,11 +1,11 @@
 //! Lists what the logs of a shard occupy on a disk.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use millrace_engine::LogTotals;
+use millrace_wire::Uuid;
 
 use super::policy;
-use super::shortened::ShortenedLog;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::compression::sizes;
 use crate::shard::replicas::{Partition, Replicas};
@@ -19,15 +19,18 @@ pub(crate) struct Survey {
     pub(super) totals: LogTotals,
     /// This is empty unless the disk may have to free space.
     pub(super) logs: policy::Logs,
-    pub(super) shortened: BTreeMap<PartitionId, ShortenedLog>,
+    /// The replicas that have not been in sync on the disk.
+    pub(super) arriving: BTreeSet<PartitionId>,
+    /// The topics of the other replicas, if they allow retention by disk to delete records.
+    pub(super) topics: BTreeSet<Uuid>,
+    /// The part of the logs that other replicas need not store.
+    pub(super) extra_bytes: u64,
     /// The bytes that are already being deleted.
     pub(super) freeing_bytes: u64,
     /// The bytes that compression is expected to free.
     pub(super) saving_bytes: u64,
     /// Whether some logs are missing, because they are being opened or truncated.
     pub(super) is_partial: bool,
-    /// Whether a replica is being copied again.
-    pub(super) is_rebuilding: bool,
 }
 
 impl Survey {
@@ -36,11 +39,24 @@ impl Survey {
         self.totals.bytes += other.totals.bytes;
         self.totals.tiered_bytes += other.totals.tiered_bytes;
         self.logs.extend(other.logs);
-        self.shortened.extend(other.shortened);
+        self.arriving.extend(other.arriving);
+        self.topics.extend(other.topics);
+        self.extra_bytes += other.extra_bytes;
         self.freeing_bytes += other.freeing_bytes;
         self.saving_bytes += other.saving_bytes;
         self.is_partial |= other.is_partial;
-        self.is_rebuilding |= other.is_rebuilding;
+    }
+}
+
+impl Partition {
+    /// Returns the most that compression or compaction has yet to save. Other replicas may have saved it.
+    fn reducible_bytes(&self) -> u64 {
+        let log = &self.log;
+        if log.spec().config.cleanup_compact {
+            log.sealed_bytes_from(log.first_dirty_offset())
+        } else {
+            self.backlog_bytes()
+        }
     }
 }
 
@@ -52,7 +68,6 @@ impl Replicas {
         let mut survey = Survey {
             freeing_bytes: deleted.map(|partition| partition.log.size_bytes()).sum(),
             is_partial: self.has_deferred_logs(),
-            is_rebuilding: self.rebuilds.is_copying_any(),
             ..Survey::default()
         };
 
@@ -62,14 +77,20 @@ impl Replicas {
                 survey.is_partial |= !partition.has_failed();
                 continue;
             }
-            if partition.log.is_shortened() {
-                survey.shortened.insert(partition.id, ShortenedLog::of(cx, partition));
-            }
 
+            let retained = sizes::retained_bytes(cx, &partition.log);
+            if partition.has_been_in_sync(cx) {
+                survey.extra_bytes += partition.reducible_bytes().min(retained);
+                if partition.log.allows_deletion_for_space() {
+                    survey.topics.insert(partition.id.topic);
+                }
+            } else {
+                survey.extra_bytes += retained;
+                survey.arriving.insert(partition.id);
+            }
             survey.saving_bytes += partition.imminent_saving();
 
             let Partition { id, log, .. } = partition;
-            let retained = sizes::retained_bytes(cx, log);
             let config = &log.spec().config;
             survey.totals.count += u64::from(retained > 0);
             survey.totals.bytes += retained;

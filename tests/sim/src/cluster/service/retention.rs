@@ -1,7 +1,9 @@
 //! Gives one node a foreign file, a small disk or a wrong clock, while retention is on.
 //!
-//! The invariant is that one node's trouble deletes nothing elsewhere ([`Guard`]). The opposite must
-//! hold too: equal disks are trimmed without a refused write, and old records expire.
+//! The invariant is that one node's trouble deletes nothing ([`Guard`]). The opposite must
+//! hold too: full disks are trimmed without a refused write, and old records expire.
+
+use std::path::Path;
 
 use millrace_broker::metrics::counters::{Counter, Counters};
 use millrace_engine::{BatchBuilder, BatchSpec, Log, Offset};
@@ -10,6 +12,9 @@ use millrace_net::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use millrace_net::messages::create_topics::CreatableTopic;
+use millrace_net::messages::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_replication::image::Partition;
 use millrace_world::Faults;
@@ -35,7 +40,7 @@ const DAY_MS: i64 = 86_400_000;
 type Part = fn(&mut Run, usize) -> Checked;
 
 /// Consecutive seeds play these in turn. Each gets the index of the troubled node.
-const PARTS: [(&str, Part); 7] = [
+const PARTS: [(&str, Part); 13] = [
     ("foreign file", Run::foreign_file),
     ("shortened leader", Run::shortened_leader),
     ("small disk", Run::small_disk),
@@ -43,22 +48,37 @@ const PARTS: [(&str, Part); 7] = [
     ("move", Run::move_without_room),
     ("deleted topic", Run::topic_deleted_during_outage),
     ("wrong clock", Run::wrong_clock),
+    ("shortened follower", Run::shortened_follower),
+    ("replaced disk", Run::replaced_disk),
+    ("visiting file", Run::visiting_file),
+    ("lowered size", Run::lowered_size),
+    ("equal other files", Run::equal_other_files),
+    ("stepped clocks", Run::stepped_clocks),
 ];
 
-/// Checks between any two steps that no partition has lost a record, and no other node a copy.
-#[derive(Clone, Copy, Debug)]
+/// Checks between any two steps that no partition has lost a record.
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Guard {
-    troubled: usize,
+    /// The start offset of each partition.
+    starts: [Offset; REPLICAS],
 }
 
 impl Guard {
+    /// Protects the records that the partitions have now.
+    fn of(cluster: &Cluster) -> Self {
+        let mut guard = Self::default();
+        for (index, log) in cluster.nodes.iter().flat_map(|node| node.logs_of(TOPIC)) {
+            let start = &mut guard.starts[index as usize];
+            *start = log.log_start_offset().max(*start);
+        }
+        guard
+    }
+
     pub(super) fn check(self, cluster: &Cluster) -> Checked {
         for node in &cluster.nodes {
             for (index, log) in node.logs_of(TOPIC) {
-                let is_troubled = node.index == self.troubled;
-                let start =
-                    if is_troubled { log.partition_start_offset() } else { log.log_start_offset() };
-                if start > Offset(0) {
+                let start = log.partition_start_offset();
+                if start > self.starts[index as usize] {
                     return Err(format!(
                         "{TOPIC}-{index} starts at {start} on node {}",
                         id_of(node.index)
@@ -79,7 +99,8 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
         ..Parameters::scripted(seed, REPLICAS, Scenario::Service)
     };
     // The other parts need their records to fill the disks.
-    let compresses = terms.has_compression() && seed.is_multiple_of(2);
+    let compresses =
+        terms.has_compression() && seed.is_multiple_of(2) && seed >= PARTS.len() as u64;
     let mut run = Run::of(Cluster::new(terms, report.is_some()));
     for node in &mut run.cluster.nodes {
         node.set_disk_size(DISK_BYTES);
@@ -99,7 +120,7 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
         PARTS[usize::try_from(seed % PARTS.len() as u64).expect("it is an index")]
     };
     let troubled = run.cluster.rng.index(REPLICAS);
-    run.guard = Some(Guard { troubled });
+    run.guard = Some(Guard::default());
     let has_voters =
         |node: &Node| node.quorum().is_some_and(|quorum| quorum.voters().all.len() == REPLICAS);
     let result = run
@@ -137,6 +158,10 @@ fn stored_mib(node: &Node) -> u64 {
 
 fn gauge(node: &Node, select: fn(&Counters) -> &Counter) -> u64 {
     node.counters().map(|counters| select(&counters).get()).sum()
+}
+
+fn is_outside_isrs(cluster: &Cluster, node: usize) -> bool {
+    partitions(cluster).all(|partition| !partition.isr.contains(&id_of(node)))
 }
 
 const fn next(node: usize) -> usize {
@@ -213,36 +238,116 @@ impl Run {
         self.idle(2)
     }
 
-    fn shorten_by_foreign_file(&mut self, troubled: usize, replicas: usize) -> Checked {
-        self.create_on(TOPIC, troubled, replicas)?;
-        self.fill(TOPIC, 9, 0)?;
-        self.add_foreign_file(troubled);
-        self.fill(TOPIC, 2, 0)?;
-        self.until("the node shortens its replicas and follows", |cluster| {
-            logs(&cluster.nodes[troubled]).all(Log::is_shortened)
-                && !leads(cluster, troubled)
-                && is_in_sync(cluster)
-        })
+    /// Writes to [`TOPIC`], and requires that no write is refused and no leader or ISR changes.
+    fn fill_undisturbed(&mut self, mib: usize) -> Checked {
+        let before: Vec<_> = partitions(&self.cluster).cloned().collect();
+        self.retries = 0;
+        self.fill(TOPIC, mib, 0)?;
+        require(self.retries == 0, "no write is refused")?;
+        require(partitions(&self.cluster).eq(&before), "leaders and ISRs stay")
     }
 
     fn foreign_file(&mut self, troubled: usize) -> Checked {
-        self.shorten_by_foreign_file(troubled, REPLICAS)?;
-        (0..REPLICAS).try_for_each(|node| self.bounce(node))?;
-        require(!leads(&self.cluster, troubled), "complete replicas are elected first")?;
+        self.create_on(TOPIC, troubled, REPLICAS)?;
+        self.fill(TOPIC, 9, 0)?;
+        self.add_foreign_file(troubled);
+        self.fill(TOPIC, 4, 0)?;
+        self.until("the node leaves the ISRs", |cluster| is_outside_isrs(cluster, troubled))?;
+        self.idle(10)?;
+        let node = &self.cluster.nodes[troubled];
+        require(gauge(node, |counters| &counters.retention_disk_blocked) == 1, "the node alerts")?;
 
         self.cluster.nodes[troubled].heal();
-        self.idle(30)?;
-        self.until("the node is complete and leads again", |cluster| {
-            !logs(&cluster.nodes[troubled]).any(Log::is_shortened)
-                && leads(cluster, troubled)
-                && is_in_sync(cluster)
+        self.until("the node is in sync and leads again", |cluster| {
+            leads(cluster, troubled) && is_in_sync(cluster)
         })
     }
 
-    fn shortened_leader(&mut self, troubled: usize) -> Checked {
-        self.shorten_by_foreign_file(troubled, 2)?;
+    /// The nodes may be at their limit, so that each always lacks a little.
+    fn visiting_file(&mut self, first: usize) -> Checked {
+        self.guard = None;
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        let mib = [12, 24][self.cluster.rng.index(2)];
+        self.fill(TOPIC, mib, 0)?;
+        self.idle(3)?;
+
+        self.guard = Some(Guard::of(&self.cluster));
+        for node in (first..).take(2 * REPLICAS).map(|node| node % REPLICAS) {
+            self.add_foreign_file(node);
+            let ms = self.cluster.rng.between(100, 7_000);
+            (0..ms / 10).try_for_each(|_| self.pause(10))?;
+            self.cluster.nodes[node].heal();
+        }
+        self.idle(3)
+    }
+
+    /// Another dataset lowers the size that the file system reports, as on ZFS.
+    fn lowered_size(&mut self, troubled: usize) -> Checked {
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        self.fill(TOPIC, 12, 0)?;
+        self.cluster.nodes[troubled].set_disk_size(15 * MIB);
+        self.idle(8)?;
         self.bounce(troubled)?;
+        self.idle(8)
+    }
+
+    fn equal_other_files(&mut self, _: usize) -> Checked {
+        self.guard = None;
+        for node in &mut self.cluster.nodes {
+            node.set_disk_size(2 * DISK_BYTES);
+            node.world.set_faults(Faults { disk_bytes_max: 30 * MIB, ..Faults::none() });
+        }
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        self.fill_undisturbed(45)?;
+        require(stored_mib(&self.cluster.nodes[0]) >= 16, "only what the disks lack is deleted")
+    }
+
+    /// Stops a node, and removes the first segment of each replica as earlier versions did.
+    fn shorten(&mut self, troubled: usize) {
+        self.cluster.nodes[troubled].kill(u64::MAX);
+        let disk = self.cluster.nodes[troubled].world.disk_mut();
+        let first_segment = format!("/{:020}.", 0);
+        for (path, _) in disk.files() {
+            let is_first = path.contains(TOPIC) && path.contains(&first_segment);
+            if is_first {
+                disk.put(Path::new(&path).with_file_name("millrace.shortened"), Vec::new());
+            }
+            if is_first || path.contains("millrace-shard-") || path.contains("millrace-disk") {
+                disk.erase(path);
+            }
+        }
+    }
+
+    fn shortened_follower(&mut self, troubled: usize) -> Checked {
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        self.fill(TOPIC, 14, 0)?;
+        self.take_down(troubled)?;
+        self.shorten(troubled);
+
+        // The records that the node lacks do not fit beside this file.
+        let world = &mut self.cluster.nodes[troubled].world;
+        let disk_bytes_max = world.disk().used_bytes() + 3 * MIB / 2;
+        world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
+        self.cluster.nodes[troubled].resume();
+        self.idle(25)?;
+        let shortened = logs(&self.cluster.nodes[troubled]).filter(|log| log.is_shortened());
+        require(shortened.count() == REPLICAS, "the replicas keep what they have")?;
+        require(is_outside_isrs(&self.cluster, troubled), "they stay out of the ISRs")?;
+
+        self.cluster.nodes[troubled].heal();
+        self.until("the node is complete", is_in_sync)
+    }
+
+    fn shortened_leader(&mut self, troubled: usize) -> Checked {
+        self.create_on(TOPIC, troubled, 2)?;
+        self.fill(TOPIC, 6, 0)?;
         self.take_down(next(troubled))?;
+        self.cluster.rules.set_stale(Some(troubled));
+        self.shorten(troubled);
+        self.cluster.nodes[troubled].resume();
+        self.until("the shortened replica leads", |cluster| {
+            cluster.nodes[troubled].is_serving() && leads(cluster, troubled)
+        })?;
         self.fill(TOPIC, 1, 0)?;
 
         let request = fetch_request(TOPIC, 0, 0);
@@ -251,23 +356,62 @@ impl Run {
         require(code == Some(ErrorCode::KafkaStorageError.code()), "a consumer must retry")?;
 
         self.cluster.nodes[next(troubled)].resume();
-        self.until("the complete replica leads", |cluster| !leads(cluster, troubled))?;
+        self.until("both replicas are complete", |cluster| {
+            is_in_sync(cluster) && !logs(&cluster.nodes[troubled]).any(Log::is_shortened)
+        })?;
+        self.cluster.rules.set_stale(None);
         self.read(TOPIC, 0, 0)
     }
 
     fn small_disk(&mut self, troubled: usize) -> Checked {
-        self.cluster.nodes[troubled].set_disk_size(DISK_BYTES / 2);
+        self.guard = None;
+        self.replace_disk(troubled, DISK_BYTES / 2)?;
+        self.until("the node is back", is_in_sync)?;
         self.create_on(TOPIC, 0, REPLICAS)?;
-        self.idle(5)?;
-        self.fill(TOPIC, 16, 0)?;
-        self.until("the small node is in sync", is_in_sync)?;
+        self.fill_undisturbed(20)?;
+        self.idle(2)?;
+        let is_limited = |node: &Node| (6..=10).contains(&stored_mib(node));
+        require(self.cluster.nodes.iter().all(is_limited), "the small disk decides for all")?;
+
+        self.take_down(troubled)?;
+        self.fill(TOPIC, 20, 0)?;
+        require(stored_mib(&self.cluster.nodes[next(troubled)]) >= 15, "the others grow")?;
+        self.cluster.nodes[troubled].resume();
+        self.until("the small node is in sync again", is_in_sync)
+    }
+
+    fn replace_disk(&mut self, node: usize, bytes: u64) -> Checked {
+        self.take_down(node)?;
+        let node = &mut self.cluster.nodes[node];
+        node.restore_disk(&[]);
+        node.set_disk_size(bytes);
+        node.resume();
+        Ok(())
+    }
+
+    fn replaced_disk(&mut self, troubled: usize) -> Checked {
+        self.guard = None;
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        self.fill(TOPIC, 24, 0)?;
+        self.replace_disk(troubled, DISK_BYTES)?;
+        self.until("an equal disk gets in sync", is_in_sync)?;
+        self.idle(3)?;
+
+        self.guard = Some(Guard::of(&self.cluster));
+        self.replace_disk(troubled, DISK_BYTES / 3)?;
+        self.idle(25)?;
+        let waiting =
+            gauge(&self.cluster.nodes[troubled], |counters| &counters.copies_awaiting_room);
+        require(waiting > 0, "the copies wait")?;
 
         self.guard = None;
-        self.fill(TOPIC, 12, 0)?;
-        require(
-            stored_mib(&self.cluster.nodes[next(troubled)]) >= 15,
-            "the large disks set the limit",
-        )
+        for partition_index in 0..3 {
+            let partitions = vec![DeleteRecordsPartition { partition_index, offset: -1 }];
+            let topics = vec![DeleteRecordsTopic { name: TOPIC.to_owned(), partitions }];
+            let request = DeleteRecordsRequest { topics, timeout_ms: 0 };
+            self.retry(Target::Leader(TOPIC, partition_index), &request, 1, |_| 0)?;
+        }
+        self.until("the small disk gets in sync after a trim", is_in_sync)
     }
 
     fn flood(&mut self, troubled: usize) -> Checked {
@@ -284,15 +428,7 @@ impl Run {
             self.idle(30)?;
         }
 
-        let before: Vec<_> = partitions(&self.cluster).cloned().collect();
-        self.retries = 0;
-        self.fill(TOPIC, 36, 0)?;
-        require(self.retries == 0, "no write is refused")?;
-        require(partitions(&self.cluster).eq(&before), "leaders and ISRs stay")?;
-        require(
-            !self.cluster.nodes.iter().flat_map(logs).any(Log::is_shortened),
-            "all are complete",
-        )?;
+        self.fill_undisturbed(36)?;
 
         // The other disks are at their limit too, but that must not let one empty them.
         self.add_foreign_file(troubled);
@@ -385,6 +521,34 @@ impl Run {
         })?;
         self.create_on(TOPIC, 0, REPLICAS)?;
         self.fill(TOPIC, 10, 0)
+    }
+
+    /// One time server steps two or all three clocks, and one of those nodes restarts.
+    fn stepped_clocks(&mut self, first: usize) -> Checked {
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        self.fill(TOPIC, 1, 0)?;
+
+        let count = 2 + self.cluster.rng.index(2);
+        let stepped: Vec<_> = (first..).take(count).map(|node| node % REPLICAS).collect();
+        for node in &stepped {
+            self.cluster.nodes[*node].world.jump_wall(365 * DAY_MS);
+            self.idle(1)?;
+        }
+        self.idle(20)?;
+        if count < REPLICAS {
+            let right = &self.cluster.nodes[(first + count) % REPLICAS];
+            require(
+                gauge(right, |counters| &counters.clock_skewed) == 0,
+                "the right clock is trusted",
+            )?;
+        }
+
+        self.bounce(first)?;
+        self.idle(20)?;
+        for node in stepped {
+            self.cluster.nodes[node].world.jump_wall(-365 * DAY_MS);
+        }
+        self.idle(5)
     }
 
     fn wrong_clock(&mut self, troubled: usize) -> Checked {

@@ -3,9 +3,11 @@
 //! The loads are those of `docs/PERFORMANCE.md`, with fewer connections and no consumer. The counts
 //! are exact, and their limits leave a tenth of room for changes in timing.
 
+use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_sim::cluster::cost::{MeasuredCluster, Shape};
 
 const FLEET: Shape =
@@ -52,6 +54,44 @@ fn only_a_saturated_leader_delays_appends_and_it_at_most_doubles_their_latency()
 
     assert!(idle_delays == 0 && delays > 0, "{idle_delays} and {delays} delays");
     assert!(saturated.latency_us <= 2 * idle.latency_us, "{saturated:?} against {idle:?}");
+}
+
+/// Returns how many milliseconds an `acks=all` write to the first node takes.
+fn write_ms(cluster: &mut MeasuredCluster, topic: &str) -> u64 {
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    builder.append(0, None, Some(b"line"), &[]);
+    let partition_data =
+        vec![PartitionProduceData { index: 0, records: Some(builder.build().unwrap()) }];
+    let topic_data =
+        vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
+    let request = ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..Default::default() };
+
+    let start_ms = cluster.now_ms();
+    assert_eq!(cluster.call(&request, 9).responses[0].partition_responses[0].error_code, 0);
+    cluster.now_ms() - start_ms
+}
+
+#[test]
+fn a_distant_follower_delays_no_topic_with_near_replicas() {
+    let [idle_ms, saturated_ms] = [false, true].map(|is_saturated| {
+        let mut cluster = MeasuredCluster::start_with_shards(3, 1);
+        cluster.create_assigned_topic("near", [vec![0, 1]].into_iter());
+        cluster.create_assigned_topic("far", [vec![0, 1, 2]].into_iter());
+        cluster.set_distance(1, 1);
+        cluster.set_distance(2, 40);
+        if is_saturated {
+            cluster.saturate(0);
+        }
+
+        let round = |_| {
+            (0..20).for_each(|_| _ = write_ms(&mut cluster, "far"));
+            write_ms(&mut cluster, "near")
+        };
+        let near_ms: u64 = (0..10).map(round).sum();
+        assert_eq!(cluster.total(|counters| counters.appends_coalesced.get()) > 0, is_saturated);
+        near_ms
+    });
+    assert!(saturated_ms <= 2 * idle_ms, "{saturated_ms} ms against {idle_ms} ms");
 }
 
 #[test]

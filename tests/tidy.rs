@@ -240,10 +240,11 @@ const COMPONENTS: &[(&str, &[&str])] = &[
     ("network", &["context"]),
     ("replicas", &["context", "network"]),
     ("metadata", &["context", "network"]),
+    ("upkeep", &["context", "network", "replicas"]),
     ("coordinators", &["context", "network", "replicas"]),
     ("mirrors", &["context", "network", "replicas", "coordinators"]),
-    ("lifecycle", &["context", "network", "replicas", "metadata", "coordinators"]),
-    ("api", &["context", "network", "replicas", "metadata", "coordinators"]),
+    ("lifecycle", &["context", "network", "replicas", "upkeep", "metadata", "coordinators"]),
+    ("api", &["context", "network", "replicas", "upkeep", "metadata", "coordinators"]),
 ];
 
 /// The crates that perform no I/O.

@@ -7,7 +7,7 @@
 //! ```text
 //!        api        lifecycle       may call all components below except mirrors
 //!       mirrors                     may call coordinators, replicas and network
-//!     coordinators                  may call replicas and network
+//!     coordinators   upkeep         may call replicas and network
 //!       replicas     metadata       may call network
 //!             network
 //!             context               is passed to every call
@@ -24,6 +24,7 @@ pub(crate) mod metadata;
 mod mirrors;
 pub(crate) mod network;
 pub(crate) mod replicas;
+pub(crate) mod upkeep;
 
 use std::sync::Arc;
 
@@ -53,6 +54,7 @@ use crate::shard::metadata::{
 use crate::shard::mirrors::{Mirrors, MirrorsMut};
 use crate::shard::network::{Channel, Network, NetworkEvent, NetworkMessage};
 use crate::shard::replicas::{FetcherId, ReplicaEvent, ReplicaMessage, ReplicaNotice, Replicas};
+use crate::shard::upkeep::{Upkeep, UpkeepMessage};
 
 pub use api::table::HANDLED;
 pub use context::DiskSpace;
@@ -83,6 +85,7 @@ component_messages! {
     Delegation(Delegation),
     Network(NetworkMessage),
     Replicas(ReplicaMessage),
+    Upkeep(UpkeepMessage),
     Metadata(MetadataMessage),
     Coordinators(CoordinatorMessage),
     Lifecycle(LifecycleMessage),
@@ -101,6 +104,7 @@ pub struct Shard {
     cx: Context,
     network: Network,
     replicas: Replicas,
+    upkeep: Upkeep,
     metadata: Metadata,
     coordinators: Coordinators,
     mirrors: Mirrors,
@@ -119,6 +123,7 @@ impl Shard {
             api: Api::new(&mut cx),
             metadata: Metadata::new(&mut cx, seed),
             replicas: Replicas::new(&mut cx),
+            upkeep: Upkeep::new(&mut cx),
             network: Network::new(&cx),
             coordinators: Coordinators::new(),
             mirrors: Mirrors::new(),
@@ -148,8 +153,8 @@ impl Shard {
     }
 
     const fn supervisor(&mut self) -> Supervisor<'_> {
-        let Self { lifecycle, cx, network, replicas, metadata, coordinators, .. } = self;
-        Supervisor { lifecycle, cx, network, replicas, metadata, coordinators }
+        let Self { lifecycle, cx, network, replicas, upkeep, metadata, coordinators, .. } = self;
+        Supervisor { lifecycle, cx, network, replicas, upkeep, metadata, coordinators }
     }
 
     /// Runs one turn: it handles all `completions` and due timers, and appends to `ops`.
@@ -166,7 +171,8 @@ impl Shard {
         let first_op = self.cx.ops.len();
         self.replicas.begin_turn();
         if has_clock_changed {
-            self.replicas.on_clock_changed(&mut self.cx);
+            self.replicas.on_clock_changed(&self.cx);
+            self.upkeep.on(&mut self.replicas).on_clock_changed(&mut self.cx);
         }
         self.supervisor().begin_lifecycle();
 
@@ -227,6 +233,7 @@ impl Shard {
             self.api.next_deadline(),
             self.network.next_deadline(),
             self.replicas.next_deadline(),
+            self.upkeep.next_deadline(),
             self.metadata.next_deadline(),
             self.coordinators.next_deadline(),
             self.mirrors.next_deadline(),
@@ -240,6 +247,8 @@ impl Shard {
             self.handler().on_timer();
         } else if self.replicas.next_deadline() == deadline {
             self.replicas.on_timer(&mut self.cx, &mut self.network);
+        } else if self.upkeep.next_deadline() == deadline {
+            self.upkeep.on(&mut self.replicas).on_timer(&mut self.cx, &mut self.network);
         } else if self.metadata.next_deadline() == deadline {
             self.metadata().on_timer();
         } else if self.coordinators.next_deadline() == deadline {
@@ -261,7 +270,7 @@ impl Shard {
             self.deliver_events();
         }
         while let Some(event) = self.cx.segment_files.next_event() {
-            self.replicas.on_segment_event(&mut self.cx, event);
+            self.upkeep.on(&mut self.replicas).on_segment_event(&mut self.cx, event);
         }
     }
 
@@ -319,10 +328,16 @@ impl Shard {
     fn on_token_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
         let Some(owner) = TokenOwner::of(token) else {
             if token.owner == COMPRESSOR_OWNER {
-                return self.replicas.on_compression_completion(&mut self.cx, completion);
+                return self
+                    .upkeep
+                    .on(&mut self.replicas)
+                    .on_compression_completion(&mut self.cx, completion);
             }
             if token.owner == SPACE_OWNER {
-                return self.replicas.on_space_completion(&self.cx, token, completion);
+                return self
+                    .upkeep
+                    .on(&mut self.replicas)
+                    .on_space_completion(&self.cx, token, completion);
             }
             let slot = token.owner - LOG_OWNER_BASE;
             return self.replicas.on_log_completion(
@@ -358,14 +373,20 @@ impl Shard {
             TokenOwner::Tier => self.replicas.on_tier_completion(&self.cx, completion),
             TokenOwner::Mirror => self.mirrors().on_completion(completion),
             TokenOwner::Scrub => {
-                self.replicas.on_scrub_completion(&mut self.cx, &mut self.network, completion);
+                self.upkeep.on(&mut self.replicas).on_scrub_completion(
+                    &mut self.cx,
+                    &mut self.network,
+                    completion,
+                );
             }
-            TokenOwner::Move => self.replicas.on_move_completion(&mut self.cx, completion),
+            TokenOwner::Move => {
+                self.upkeep.on(&mut self.replicas).on_move_completion(&mut self.cx, completion)
+            }
             TokenOwner::Merging => self.replicas.on_merge_completion(&mut self.cx, completion),
             TokenOwner::Report => self.handler().on_report_built(token, completion),
             TokenOwner::Telemetry => self.handler().on_push_decoded(token, completion),
             TokenOwner::Validation => self.handler().on_offloaded_validation(completion),
-            TokenOwner::Compaction => self.replicas.on_cleaner_completion(&mut self.cx, completion),
+            TokenOwner::Compaction => self.upkeep.on_cleaner_completion(&mut self.cx, completion),
         }
     }
 
@@ -409,6 +430,9 @@ impl Shard {
             }
             ComponentMessage::Replicas(message) => {
                 self.replicas.on_message(&mut self.cx, &mut self.network, *message);
+            }
+            ComponentMessage::Upkeep(message) => {
+                self.upkeep.on(&mut self.replicas).on_message(&mut self.cx, *message)
             }
             ComponentMessage::Metadata(message) => self.metadata().on_message(*message),
             ComponentMessage::Coordinators(message) => {
@@ -525,6 +549,9 @@ impl Shard {
                 ReplicaEvent::Truncated(id) => self.supervisor().await_checkpoint(id),
                 ReplicaEvent::LogFailed(dir) => self.supervisor().on_log_failed(dir),
                 ReplicaEvent::Assigned => self.mirrors().apply_image(),
+                ReplicaEvent::Log(notice) => {
+                    self.upkeep.on(&mut self.replicas).on_notice(&mut self.cx, *notice)
+                }
                 ReplicaEvent::OutOfSync(count) => {
                     self.metadata.on_replicas_counted(&self.cx, count);
                 }
@@ -561,10 +588,20 @@ impl Shard {
                     );
                 }
                 NetworkEvent::Peer(Channel::Disks(broker), event) => {
-                    self.replicas.on_disks_event(&mut self.cx, &mut self.network, broker, &event);
+                    self.upkeep.on(&mut self.replicas).on_disks_event(
+                        &mut self.cx,
+                        &mut self.network,
+                        broker,
+                        &event,
+                    );
                 }
                 NetworkEvent::Peer(Channel::Repair(broker), event) => {
-                    self.replicas.on_repair_event(&mut self.cx, &mut self.network, broker, event);
+                    self.upkeep.on(&mut self.replicas).on_repair_event(
+                        &mut self.cx,
+                        &mut self.network,
+                        broker,
+                        event,
+                    );
                 }
                 NetworkEvent::Peer(Channel::Transactions(broker), event) => {
                     self.coordinators().on_peer_event(broker, event);
@@ -677,7 +714,7 @@ impl Shard {
     pub fn set_disk_space(&mut self, space: Vec<Option<DiskSpace>>) {
         self.cx.disk_space = space;
         self.supervisor().avoid_read_only_dirs();
-        self.replicas.check_space_soon(&self.cx);
+        self.upkeep.on(&mut self.replicas).check_space_soon(&self.cx);
     }
 
     /// Sets the budget of each log directory, before the first turn. Directories on one file system

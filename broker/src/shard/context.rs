@@ -297,6 +297,13 @@ impl Context {
         Ok(PartitionId { topic: topic.ok_or(ErrorCode::UnknownTopicOrPartition)?.id, index })
     }
 
+    /// Returns the log directory that stands for the disk of `dir`. Those on one file system share a budget.
+    pub(crate) fn first_dir_on_disk(&self, dir: usize) -> usize {
+        let is_same =
+            |other: &usize| Arc::ptr_eq(&self.disk_budgets[*other], &self.disk_budgets[dir]);
+        (0..dir).find(is_same).unwrap_or(dir)
+    }
+
     /// The indexes of the log directories that are online.
     pub(crate) fn online_log_dirs(&self) -> impl Iterator<Item = usize> + use<> {
         let dirs = 0..self.directory_ids.len();

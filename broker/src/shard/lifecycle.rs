@@ -70,6 +70,7 @@ use crate::shard::lifecycle::start::Start;
 use crate::shard::metadata::{Metadata, MetadataMut, MetadataNotice, Registration};
 use crate::shard::network::Network;
 use crate::shard::replicas::Replicas;
+use crate::shard::upkeep::Upkeep;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
@@ -166,6 +167,7 @@ pub(crate) struct Supervisor<'a> {
     pub cx: &'a mut Context,
     pub network: &'a mut Network,
     pub replicas: &'a mut Replicas,
+    pub upkeep: &'a mut Upkeep,
     pub metadata: &'a mut Metadata,
     pub coordinators: &'a mut Coordinators,
 }
@@ -212,7 +214,7 @@ impl Supervisor<'_> {
         // After a crash, a successor of the deleted topic would adopt a directory without an id.
         // It must not take the name of a directory that a move is renaming either.
         let frees_name = !delta.deleted_topics.is_empty()
-            && (self.replicas.has_unidentified_logs() || self.replicas.moves().is_switching_dirs());
+            && (self.replicas.has_unidentified_logs() || self.upkeep.moves().is_switching_dirs());
         (is_opening && !other_changes().is_empty()) || frees_name
     }
 
@@ -320,7 +322,7 @@ impl Supervisor<'_> {
         self.open_deferred()
             || self.settle_truncations()
             || self.cx.phase >= Phase::Draining && self.maybe_close_logs()
-            || self.replicas.advance_moves(self.cx)
+            || self.upkeep.on(self.replicas).advance_moves(self.cx)
     }
 
     /// Opens more deferred logs, and starts the renewal after the last. Returns true on progress.
@@ -371,6 +373,7 @@ impl Supervisor<'_> {
     /// Writes the checkpoints, and runs the other periodic work that shares their interval.
     fn on_checkpoint_due(&mut self) {
         self.replicas.tally_topics(self.cx);
+        self.upkeep.on(self.replicas).publish_status(self.cx);
         self.cx.publish_rejections();
         self.metadata().sample_disks();
         self.metadata().publish_view();
@@ -402,8 +405,10 @@ impl Supervisor<'_> {
         self.cx.phase = Phase::Serving;
         debug!(target: target::SERVER, shard = self.cx.id.0, "the shard serves clients");
         self.replicas.start(self.cx, self.network);
+        self.upkeep.on(self.replicas).start(self.cx);
         self.cx.counters.active_controller.set(self.metadata.has_controller().into());
         self.replicas.tally_topics(self.cx);
+        self.upkeep.on(self.replicas).publish_status(self.cx);
         self.metadata().publish_view();
         self.network.start_all_clients(self.cx);
 

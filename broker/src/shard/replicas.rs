@@ -1,25 +1,25 @@
-//! The partitions that a shard owns: their logs, write-ahead logs, compaction and scrub, the
-//! fetches that wait for them, and their state as leaders or followers.
+//! The partitions that a shard owns: their logs and write-ahead logs, the fetches that wait for
+//! them, and their state as leaders or followers.
 //!
 //! [`Replicas`] consists of parts with private state, whose methods borrow the other parts that they
 //! need. Its own methods are the sequences that involve many parts, such as a change of role.
 
 mod checkpoints;
 mod coalescing;
-mod compaction;
-mod compression;
+pub(crate) mod copies;
 mod deferred;
 mod deletions;
+mod faults;
 mod following;
 mod history;
 mod image_changes;
 mod inherited;
-mod integrity;
 mod leading;
+mod losses;
 mod merging;
 mod mirrored;
-mod moves;
 mod new_dirs;
+mod notices;
 mod open_files;
 mod opening;
 mod partitions;
@@ -27,8 +27,7 @@ mod recovered;
 mod reports;
 pub(crate) mod shard_balancer;
 mod shortage;
-mod space;
-mod status;
+pub(crate) mod sizes;
 pub(crate) mod throttles;
 mod topic_tally;
 mod truncation;
@@ -37,11 +36,10 @@ mod waiters;
 mod wal;
 
 pub(crate) use following::{FetcherId, valid_batches};
-pub(crate) use partitions::{Partition, refuse};
-pub(crate) use space::SpaceMessage;
+pub(crate) use notices::{Compression, Integrity, LogNotice, Mismatch, repair_sources};
+pub(crate) use partitions::{Partition, Partitions, refuse};
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use millrace_engine::{DeletedRecords, Offset, Shedding};
 use millrace_io::deadlines::Deadlines;
@@ -54,19 +52,13 @@ use millrace_wire::Uuid;
 
 use crate::shard::context::{Context, MessageBatch, PartitionId, StandingRead, TopicPartition};
 use crate::shard::network::{Network, PeerEvent};
-use crate::shard::replicas::compaction::checkpoints::{CleanerCheckpoints, CleanerKey};
-use crate::shard::replicas::compaction::{Compactions, CompactionsMut};
 use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;
 use crate::shard::replicas::following::shared::{SharedCall, SharedFetchers, SharedResponse};
 use crate::shard::replicas::image_changes::ImageChanges;
-use crate::shard::replicas::integrity::losses::SuspectedLosses;
-use crate::shard::replicas::integrity::rebuild::Rebuilds;
-use crate::shard::replicas::integrity::scrub::{Scrubber, ScrubberMut};
-use crate::shard::replicas::moves::Moves;
+use crate::shard::replicas::losses::SuspectedLosses;
 use crate::shard::replicas::open_files::OpenFiles;
 use crate::shard::replicas::opening::Opener;
-use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
 use crate::shard::replicas::recovered::Recovered;
 use crate::shard::replicas::reports::Reports;
@@ -83,22 +75,10 @@ enum Timer {
     Merge(merging::MergeTimer),
     /// The logs with delayed appends are written.
     Coalescing,
-    /// Retention is enforced.
-    Retention,
-    /// The latest measurements of the disks are evaluated.
-    Space,
     /// Idle producers are expired.
     ProducerExpiry,
-    /// The background scrub continues.
-    Scrub,
     /// Tiered storage has work to do.
     Tier,
-    /// A compaction continues, or the next one begins.
-    Compaction,
-    /// The closed segments are checked for one to compress.
-    Compression,
-    /// A move between log directories continues.
-    Move,
     /// More changes of the current image are applied.
     ImageChanges,
     /// The ISRs are checked for lagging followers.
@@ -123,10 +103,6 @@ pub(crate) const RECOVERY_PROGRESS_MS: u64 = 5_000;
 #[derive(Debug)]
 pub(crate) enum ReplicaMessage {
     Merge(merging::MergeMessage),
-    /// A step of retention by disk.
-    Space(SpaceMessage),
-    /// A log of the sender is compacted up to an offset.
-    Cleaned(CleanerKey, Offset),
     /// File descriptors are scarce, so the receiver closes the files that it can do without.
     ShedFiles(Shedding),
     /// A stray directory was renamed, so a partition of that name can be created.
@@ -134,8 +110,6 @@ pub(crate) enum ReplicaMessage {
         dir: usize,
         directory: String,
     },
-    /// These replicas, by topic and index, are to be created in these log directories.
-    Preferences(Arc<[(TopicPartition, usize)]>),
     /// A shard calls a shared fetcher that the receiver runs.
     SharedCall(SharedCall),
     /// A shared fetcher responds to the receiver's request.
@@ -163,7 +137,7 @@ pub(crate) enum ReplicaNotice {
 }
 
 /// An event that other components must react to.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) enum ReplicaEvent {
     /// This broker leads the partition. `is_new` means that its log was just created.
     BecameLeader { id: PartitionId, is_new: bool },
@@ -183,12 +157,16 @@ pub(crate) enum ReplicaEvent {
     OutOfSync(u64),
     /// The partitions are as a new image says, or the shard has begun to serve them.
     Assigned,
+    /// Something concerns the background work on a log.
+    Log(Box<LogNotice>),
 }
 
 pub(crate) struct Replicas {
     partitions: Partitions,
     opener: Opener,
     new_dirs: new_dirs::NewDirs,
+    /// The log directory that a partition has left, until the next checkpoints are written.
+    former_dirs: BTreeMap<PartitionId, usize>,
     recovered: Recovered,
     /// The logs that startup did not wait for, until all of them are open.
     deferred: Option<Deferred>,
@@ -207,16 +185,9 @@ pub(crate) struct Replicas {
     throttles: Throttles,
     tiering: Option<Box<Tiering>>,
     reports: Reports,
-    rebuilds: Rebuilds,
-    compactions: Compactions,
-    cleaner_checkpoints: CleanerCheckpoints,
-    compressor: compression::Compressor,
-    scrubber: Scrubber,
     tallied: Tallied,
-    moves: Moves,
     open_files: OpenFiles,
     shortage: Shortage,
-    space: space::Space,
     deadlines: Deadlines<Timer>,
     events: VecDeque<ReplicaEvent>,
 }
@@ -227,6 +198,7 @@ impl Replicas {
             partitions: Partitions::new(),
             opener: Opener::default(),
             new_dirs: new_dirs::NewDirs::default(),
+            former_dirs: BTreeMap::new(),
             recovered: Recovered::default(),
             deferred: None,
             image_changes: ImageChanges::default(),
@@ -242,29 +214,12 @@ impl Replicas {
             throttles: Throttles::default(),
             tiering: Tiering::new(cx),
             reports: Reports::default(),
-            rebuilds: Rebuilds::default(),
-            compactions: Compactions::new((cx.random.u64(), cx.random.u64())),
-            cleaner_checkpoints: CleanerCheckpoints::default(),
-            compressor: compression::Compressor::new(),
-            scrubber: Scrubber::default(),
             tallied: Tallied::default(),
-            moves: Moves::default(),
             open_files: OpenFiles::default(),
             shortage: Shortage::default(),
-            space: space::Space::default(),
             deadlines: Deadlines::default(),
             events: VecDeque::new(),
         }
-    }
-
-    const fn compactions(&mut self) -> CompactionsMut<'_> {
-        let Self { compactions: state, partitions, deadlines, .. } = self;
-        CompactionsMut { state, partitions, deadlines }
-    }
-
-    const fn scrubber(&mut self) -> ScrubberMut<'_> {
-        let Self { scrubber: state, partitions, compactions, moves, reports, deadlines, .. } = self;
-        ScrubberMut { state, partitions, compactions, moves, reports, deadlines }
     }
 
     /// Checks the invariants in debug builds. It visits every partition, so it must run rarely.
@@ -280,6 +235,15 @@ impl Replicas {
 
     pub(crate) const fn partitions(&self) -> &Partitions {
         &self.partitions
+    }
+
+    pub(crate) const fn partitions_mut(&mut self) -> &mut Partitions {
+        &mut self.partitions
+    }
+
+    /// Remembers the log directory in which a replica is to be created.
+    pub(crate) fn prefer_dir(&mut self, partition: TopicPartition, dir: usize) {
+        self.new_dirs.prefer(partition, dir);
     }
 
     /// Keeps compaction from removing a partition's tombstones at or after `offset`.
@@ -302,15 +266,10 @@ impl Replicas {
         self.count_replicas(cx);
         self.begin_following(cx, network);
 
-        let first_retention = cx.now.mono.plus_ms(cx.setup.storage.initial_task_delay_ms);
-        self.deadlines.add(first_retention, Timer::Retention);
         self.schedule_producer_expiry(cx);
         self.schedule_replica_check(cx);
         self.losses.check_at(cx, &mut self.deadlines, cx.now.mono);
-        self.compactions().begin(cx);
-        self.scrubber().schedule(cx);
         self.begin_tiering(cx);
-        self.check_space_soon(cx);
 
         self.events.push_back(ReplicaEvent::Assigned);
     }
@@ -321,21 +280,10 @@ impl Replicas {
 
     /// Issues the writes that the turn has queued. Returns true if it must be called again.
     pub(crate) fn end_turn(&mut self, cx: &mut Context, network: &mut Network) -> bool {
-        if self.compactions.has_events() {
-            self.on_compaction_events(cx);
-        }
         self.shortage.relieve(cx, &mut self.partitions);
         self.wals.begin_writes(&self.partitions);
         self.end_log_turns(cx, network);
-        self.end_wal_turns(cx, network) || self.compactions.has_events()
-    }
-
-    #[cold]
-    fn on_compaction_events(&mut self, cx: &mut Context) {
-        // A compaction may have failed because a segment is corrupt.
-        for failed in self.compactions().handle_events(cx) {
-            self.scrubber().suspect_log(cx, failed);
-        }
+        self.end_wal_turns(cx, network)
     }
 
     /// Whether responses must wait until the write-ahead log's next write has been submitted.
@@ -367,12 +315,6 @@ impl Replicas {
         message: ReplicaMessage,
     ) {
         match message {
-            ReplicaMessage::Cleaned(key, offset) => {
-                self.cleaner_checkpoints.record(cx, key, offset);
-            }
-            ReplicaMessage::Preferences(preferences) => {
-                self.moves.on_preferences(cx, &self.partitions, &preferences);
-            }
             ReplicaMessage::ShedFiles(shedding) => {
                 self.open_files.shed(cx, &mut self.partitions, shedding);
             }
@@ -381,7 +323,6 @@ impl Replicas {
             }
             ReplicaMessage::FromWalOwner(message) => self.on_wal_owner_message(cx, &message),
             ReplicaMessage::Merge(message) => self.on_merge_message(cx, network, message),
-            ReplicaMessage::Space(message) => self.on_space_message(cx, message),
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
             ReplicaMessage::SharedCall(call) => {
                 self.shared_fetchers.on_call(cx, network, &mut self.deadlines, call);
@@ -399,25 +340,15 @@ impl Replicas {
             Timer::Log(slot) => self.on_log_due(cx, slot),
             Timer::Merge(timer) => self.on_merge_timer(cx, timer),
             Timer::Coalescing => self.on_coalescing_due(),
-            Timer::Retention => self.enforce_retention(cx),
-            Timer::Space => self.on_space_due(cx, network),
             Timer::ProducerExpiry => {
                 if cx.may_expire() {
                     self.partitions.expire_producers(cx);
                 }
                 self.schedule_producer_expiry(cx);
             }
-            Timer::Scrub => self.scrubber().on_timer(cx, network),
-            Timer::Compression => self.on_compression_due(cx),
             Timer::Tier => self.on_tier_due(cx),
-            Timer::Compaction => self.compactions().on_timer(cx),
-            // Moves continue at the end of the turn.
-            Timer::Move => {}
             Timer::ImageChanges => self.on_image_changes_due(cx, network),
-            Timer::Replicas => {
-                self.skip_removed_starts(cx);
-                self.on_replicas_due(cx);
-            }
+            Timer::Replicas => self.on_replicas_due(cx),
             Timer::Recovery => self.log_recovery_progress(cx),
             Timer::Losses => self.on_losses_due(cx),
             Timer::Follow(from) => self.on_follow_due(cx, network, from),
@@ -465,42 +396,6 @@ impl Replicas {
         self.shared_fetchers.on_peer_event(cx, network, &mut self.deadlines, leader, event);
     }
 
-    /// Handles an event of the channel on which this shard repairs a segment from `source`.
-    pub(crate) fn on_repair_event(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        source: BrokerId,
-        event: PeerEvent,
-    ) {
-        self.scrubber().on_peer_event(cx, network, source, event);
-    }
-
-    pub(crate) fn on_scrub_completion(
-        &mut self,
-        cx: &mut Context,
-        network: &mut Network,
-        completion: Completion<MessageBatch>,
-    ) {
-        self.scrubber().on_completion(cx, network, completion);
-    }
-
-    pub(crate) fn on_cleaner_completion(
-        &mut self,
-        cx: &mut Context,
-        completion: Completion<MessageBatch>,
-    ) {
-        self.cleaner_checkpoints.on_completion(cx, completion);
-    }
-
-    pub(crate) fn on_move_completion(
-        &mut self,
-        cx: &mut Context,
-        completion: Completion<MessageBatch>,
-    ) {
-        self.moves.on_completion(cx, &self.partitions, completion);
-    }
-
     pub(crate) fn on_wal_completion(
         &mut self,
         cx: &mut Context,
@@ -508,10 +403,6 @@ impl Replicas {
         completion: Completion<MessageBatch>,
     ) {
         self.wals.on_completion(cx, &mut self.partitions, token, completion);
-    }
-
-    pub(crate) const fn moves(&self) -> &Moves {
-        &self.moves
     }
 
     /// Whether [`Self::limit_open_files`] must be called even in a turn that opens no file.
@@ -576,10 +467,9 @@ impl Replicas {
         self.reports.check_later(cx, &mut self.deadlines);
     }
 
-    /// Publishes the sizes, traffic, faults and moves of the shard's logs.
+    /// Publishes the sizes and the traffic of the shard's logs.
     pub(crate) fn tally_topics(&mut self, cx: &mut Context) {
         self.tallied.publish(cx, &self.partitions, self.tiering.as_deref());
-        self.publish_status(cx);
     }
 
     /// Whether a checkpoint of this size should be written before its interval is over.

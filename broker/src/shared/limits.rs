@@ -4,6 +4,7 @@ mod compression;
 mod disks;
 mod in_flight;
 mod incoming;
+mod room;
 mod share_sessions;
 
 use std::sync::{Arc, OnceLock};
@@ -17,6 +18,7 @@ pub(crate) use self::disks::DiskHistory;
 use self::disks::Disks;
 pub(crate) use self::in_flight::{NodeRequests, ShardRequests};
 use self::incoming::IncomingReplicas;
+pub(crate) use self::room::{OwnLimit, Room};
 pub(crate) use self::share_sessions::{SessionStripes, ShareSessions};
 use crate::shared::clock::Clocks;
 use crate::shared::saturation::CpuSaturation;

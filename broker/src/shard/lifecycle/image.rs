@@ -59,6 +59,7 @@ impl Supervisor<'_> {
         }
 
         self.update_quotas(&quota_entities);
+        self.upkeep.adopt(self.cx, self.replicas, &on_disk);
         self.replicas.open_all(self.cx, on_disk);
     }
 
@@ -97,6 +98,7 @@ impl Supervisor<'_> {
         }
 
         self.coordinators().apply_delta(delta);
+        self.upkeep.on(self.replicas).apply_delta(self.cx, delta);
         self.replicas.apply_delta(self.cx, self.network, delta);
     }
 

@@ -84,7 +84,7 @@ impl Supervisor<'_> {
         if initial_phase == Phase::Draining
             && !self.network.has_clients()
             && !self.replicas.has_deferred_logs()
-            && !self.replicas.moves().is_moving()
+            && !self.upkeep.moves().is_moving()
             && !self.awaits_truncation()
         {
             self.cx.phase = Phase::Closing;

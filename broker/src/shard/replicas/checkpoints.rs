@@ -2,7 +2,7 @@
 
 use millrace_engine::checkpoint::CheckpointTracker;
 
-use crate::shard::context::Context;
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
 
 impl Replicas {
@@ -14,7 +14,7 @@ impl Replicas {
         tracker: &mut CheckpointTracker,
     ) -> Vec<u8> {
         let listed = self.partitions.iter_slots().filter(|(_, partition)| {
-            partition.log_dir == log_dir || self.moves.former_dir(partition.id) == Some(log_dir)
+            partition.log_dir == log_dir || self.former_dirs.get(&partition.id) == Some(&log_dir)
         });
 
         for slot in listed.map(|(slot, _)| slot).collect::<Vec<_>>() {
@@ -40,6 +40,30 @@ impl Replicas {
             }
         }
         tracker.finish(cx.setup.log_dirs[log_dir].cache_id, cx.broker_epoch())
+    }
+
+    /// Records that a partition has left a log directory. The next checkpoint there still has the
+    /// partition, because a crash between two checkpoint writes would otherwise leave it in none.
+    pub(crate) fn record_former_dir(&mut self, id: PartitionId, dir: usize) {
+        self.former_dirs.entry(id).or_insert(dir);
+    }
+
+    /// Records that a partition has just been moved out of the log directory `from`.
+    pub(crate) fn on_relocated(&mut self, id: PartitionId, from: usize) {
+        self.record_former_dir(id, from);
+        self.partitions.mark_changed();
+        self.partitions.mark_offsets_changed();
+        if let Some(partition) = self.partitions.get(id) {
+            self.wals.track_log(partition);
+        }
+    }
+
+    /// Records that the checkpoints of all log directories were encoded.
+    pub(crate) fn forget_former_dirs(&mut self) {
+        if !self.former_dirs.is_empty() {
+            self.former_dirs.clear();
+            self.partitions.mark_changed();
+        }
     }
 
     /// Makes the next interval write the checkpoints, even if no log changes.

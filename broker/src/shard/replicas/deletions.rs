@@ -15,7 +15,7 @@ use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_replication::controller::is_internal_topic;
 
-use crate::shard::context::{Context, OwnerResponse};
+use crate::shard::context::{Context, OwnerResponse, PartitionId};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::Partition;
@@ -68,8 +68,12 @@ impl Deletions {
 
 impl Replicas {
     /// Advances the start of each led log past the segments that were removed from all replicas.
-    pub(super) fn skip_removed_starts(&mut self, cx: &mut Context) {
-        let mut incomplete: BTreeSet<_> = self.scrubber.damaged().partitions().collect();
+    pub(crate) fn skip_removed_starts(
+        &mut self,
+        cx: &mut Context,
+        damaged: impl Iterator<Item = PartitionId>,
+    ) {
+        let mut incomplete: BTreeSet<_> = damaged.collect();
         if cx.counters.replicas_shortened.get() > 0 {
             let shortened = self.partitions.iter().filter(|partition| partition.log.is_shortened());
             incomplete.extend(shortened.map(|partition| partition.id));

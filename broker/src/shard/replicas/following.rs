@@ -51,12 +51,12 @@ use self::slow_disks::has_several_disks;
 use crate::logging::target;
 use crate::shard::context::{Context, NodeCondition, OffsetSpec, PartitionId, Recipient};
 use crate::shard::network::{Channel, InFlightRequest, Network};
-use crate::shard::replicas::integrity::rebuild::Mismatch;
+use crate::shard::replicas::copies::Wait;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::reports::Reports;
-use crate::shard::replicas::space::Wait;
 use crate::shard::replicas::truncation::{Divergence, Truncation};
+use crate::shard::replicas::{LogNotice, Mismatch};
 use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
 
 /// How long a fetch may stay parked at a leader while it omits a partition that the leader has just
@@ -446,11 +446,13 @@ impl Replicas {
                 && stays_out_of_isr(cx, &self.partitions, &self.reports, id)
                 && !fetcher.trimmed.contains(&id);
             // A replica that must stay out of the ISR only follows the leader's log start offset.
-            if *state == State::Fetching && (is_unwritable || self.rebuilds.is_withdrawn(id)) {
+            let partition = self.partitions.get(id);
+            let is_withdrawn = partition.is_some_and(Partition::is_withdrawn);
+            if *state == State::Fetching && (is_unwritable || is_withdrawn) {
                 *state = State::Trimming;
             }
 
-            match (*state, self.partitions.get(id).filter(|partition| !partition.has_failed())) {
+            match (*state, partition.filter(|partition| !partition.has_failed())) {
                 (State::Fetching, Some(partition))
                     if partition.is_throttled()
                         && let throttle_ms @ 1.. =
@@ -467,7 +469,7 @@ impl Replicas {
                     *state = State::Trimming;
                     seeking.push((id, OffsetSpec::Earliest));
                 }
-                (State::Fetching, Some(partition)) if partition.awaits_compression(cx) => {
+                (State::Fetching, Some(partition)) if partition.findings.awaits_compression => {
                     wake_by(now.plus_ms(SOON_MS));
                 }
                 // Records from the previous leader or from clients may still wait for the disk.
@@ -667,10 +669,10 @@ impl Replicas {
         // A compacted log is rebuilt if it may have missed a deletion or lacks its first offsets.
         let is_compacted = partition.log.spec().config.cleanup_compact;
         if is_compacted && !partition.may_continue(cx, fetcher.requested_at, data) {
-            return self.on_mismatch(cx, id, Mismatch::BehindCompaction);
+            return self.on_mismatch(id, Mismatch::BehindCompaction);
         }
-        if is_compacted && self.rebuilds.lacks_start(id, &partition.log, data.log_start_offset) {
-            return self.on_mismatch(cx, id, Mismatch::MissingStart);
+        if is_compacted && partition.lacks_start(data.log_start_offset) {
+            return self.on_mismatch(id, Mismatch::MissingStart);
         }
 
         let mut appended = 0;
@@ -682,7 +684,7 @@ impl Replicas {
                 break;
             }
             if !is_compacted && batch.header.base_offset > partition.log.log_end_offset() {
-                self.rebuilds.on_gap_copied(id);
+                self.events.push_back(LogNotice::GapCopied(id).into());
             }
             partition.inherit_before(cx.now.mono, &batch.header);
             if partition.log.append_replica(cx.now, &batch, ticket.pack(), &mut cx.ops).is_err() {

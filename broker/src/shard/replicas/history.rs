@@ -81,7 +81,7 @@ impl Partition {
         );
     }
 
-    pub(super) fn log_compaction(&self, report: &CompactionReport) {
+    pub(crate) fn log_compaction(&self, report: &CompactionReport) {
         debug!(
             target: target::CLEANER,
             partition = self.name(),

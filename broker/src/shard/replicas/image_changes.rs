@@ -35,6 +35,8 @@ struct Change {
 /// The part of the current image that the shard has yet to apply.
 #[derive(Debug, Default)]
 pub(super) struct ImageChanges {
+    /// Whether a move is renaming a directory, whose name must not be freed meanwhile.
+    awaits_rename: bool,
     queue: VecDeque<Change>,
 }
 
@@ -83,9 +85,6 @@ impl Replicas {
         debug_assert!(self.image_changes.is_empty(), "the previous image is not applied yet");
         self.reports.request_full_check();
         self.new_dirs.apply(cx, delta);
-        for topic in &delta.deleted_topics {
-            self.cleaner_checkpoints.remove_topic(cx, &topic.name);
-        }
 
         // Deletions come first, because a new topic may have the name of a deleted one.
         self.image_changes.push_topics(Action::Delete, delta.deleted_topics.iter());
@@ -104,7 +103,6 @@ impl Replicas {
 
         if delta.broker_settings_changed {
             self.image_changes.push_topics(Action::Reconfigure, cx.image.topics());
-            self.compactions().end_backoff(cx);
         } else {
             let topics = delta.reconfigured_topics().filter_map(|name| cx.image.topic(name));
             self.image_changes.push_topics(Action::Reconfigure, topics);
@@ -118,9 +116,14 @@ impl Replicas {
         self.continue_or_report(cx);
     }
 
+    /// Records whether a move is renaming the directory of a partition.
+    pub(crate) const fn set_renaming(&mut self, is_renaming: bool) {
+        self.image_changes.awaits_rename = is_renaming;
+    }
+
     pub(super) fn on_image_changes_due(&mut self, cx: &mut Context, network: &mut Network) {
         // A deletion must not free the name of a directory that a move is renaming.
-        if self.moves.is_switching_dirs() {
+        if self.image_changes.awaits_rename {
             return self.deadlines.add(cx.now.mono.plus_ms(1), Timer::ImageChanges);
         }
 

@@ -24,11 +24,11 @@ use crate::shard::context::{
     PartitionRead,
 };
 use crate::shard::network::Network;
+use crate::shard::replicas::copies::{Wait, publish_waiting_copies};
 use crate::shard::replicas::deletions::Deletions;
 use crate::shard::replicas::inherited::InheritedBatches;
-use crate::shard::replicas::space::{Wait, publish_waiting_copies};
 use crate::shard::replicas::throttles::{Backlog, ThrottledSides};
-use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas};
+use crate::shard::replicas::{LogNotice, ReplicaEvent, ReplicaNotice, Replicas};
 
 /// How often per `replica.lag.time.max.ms` the shards learn that a follower is still fetching.
 const ANNOUNCEMENTS_PER_LAG: u64 = 32;
@@ -231,7 +231,7 @@ impl Replicas {
     /// metadata has changed.
     pub(super) fn take_role(&mut self, cx: &mut Context, network: &mut Network, id: PartitionId) {
         self.assign_to_tier(cx, id);
-        self.update_rebuild_stage(cx, id);
+        self.events.push_back(LogNotice::Assigned(id).into());
 
         let own_id = BrokerId(cx.setup.node_id);
         let now_ms = lag_check(cx).now_ms;
@@ -427,7 +427,7 @@ impl Replicas {
     /// healthy, it skips the partitions whose followers have all records.
     pub(super) fn on_replicas_due(&mut self, cx: &mut Context) {
         self.reports.on_check_due();
-        self.check_rebuilds(cx);
+        self.events.push_back(LogNotice::Checked.into());
         let is_full_check = self.reports.needs_full_check(cx);
         let mut ids = self.reports.take_lagging();
         if is_full_check {
@@ -461,7 +461,7 @@ impl Replicas {
             self.count_replicas(cx);
 
             let had_unwritable = self.reports.has_unwritable();
-            self.reports.send(cx, &self.partitions, &self.rebuilds, self.opener.has_new_disks());
+            self.reports.send(cx, &self.partitions, self.opener.has_new_disks());
             if had_unwritable && !self.reports.has_unwritable() {
                 self.followers.resume(cx, &mut self.deadlines);
             }

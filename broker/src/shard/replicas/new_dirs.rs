@@ -11,15 +11,36 @@ use millrace_replication::placement::{Availability, Disk, DiskPlacer};
 use millrace_replication::{BrokerId, ImageDelta, directory};
 use millrace_wire::Uuid;
 
-use crate::shard::context::{Context, DiskSpace, PartitionId};
+use crate::shard::context::{Context, DiskSpace, PartitionId, TopicPartition};
 
-/// The choices that the metadata may not show yet.
+/// The most log directories that are remembered for replicas that do not exist yet.
+const PREFERENCES_MAX: usize = 100_000;
+
 #[derive(Debug, Default)]
 pub(super) struct NewDirs {
+    /// The choices that the metadata may not show yet.
     chosen: BTreeMap<PartitionId, Uuid>,
+    /// The operator's choices for replicas that do not exist yet. Every shard has all of them,
+    /// because the owner depends on the topic id.
+    preferences: BTreeMap<TopicPartition, usize>,
 }
 
 impl NewDirs {
+    pub(super) fn prefer(&mut self, partition: TopicPartition, dir: usize) {
+        if self.preferences.len() >= PREFERENCES_MAX {
+            self.preferences.pop_first();
+        }
+        self.preferences.insert(partition, dir);
+    }
+
+    pub(super) fn take_preference(&mut self, topic: &str, index: i32) -> Option<usize> {
+        // This avoids copying the name for each partition that is opened.
+        if self.preferences.is_empty() {
+            return None;
+        }
+        self.preferences.remove(&TopicPartition::new(topic, index))
+    }
+
     /// Chooses log directories for an image's new replicas, and forgets the earlier choices that
     /// the image now records.
     pub(super) fn apply(&mut self, cx: &Context, delta: &ImageDelta) {

@@ -11,6 +11,7 @@ use millrace_replication::image::{Partition, Topic};
 
 use crate::shard::context::{Context, Location, PartitionId, Phase, StartupState, other_replicas};
 use crate::shard::network::Network;
+use crate::shard::replicas::LogNotice;
 use crate::shard::replicas::leading::{Replica, lag_check};
 use crate::shard::replicas::new_dirs::is_unassigned;
 use crate::shard::replicas::partitions::{Absence, Availability};
@@ -59,11 +60,7 @@ impl Opener {
 impl Replicas {
     /// Begins to open this shard's partitions at startup, [`LOGS_OPENING_MAX`] at a time.
     pub(crate) fn open_all(&mut self, cx: &mut Context, on_disk: Arc<StartupState>) {
-        if cx.id == ShardId(0) {
-            self.cleaner_checkpoints.load(&on_disk, &cx.image);
-        }
         self.opener = Opener::new(cx, &on_disk);
-        self.moves.adopt(cx, &on_disk);
         self.defer_logs(cx, &on_disk);
         self.begin_recovery_progress(cx, &on_disk);
         self.open_more(cx);
@@ -218,7 +215,7 @@ impl Replicas {
                 partition.log.update_config(Arc::clone(&info.log_config));
                 self.wals.track_log(partition);
             }
-            self.configure_compression(cx, id);
+            self.events.push_back(LogNotice::Configured(id).into());
             self.assign_to_tier(cx, id);
         }
         if cx.has_peers {
@@ -240,7 +237,7 @@ impl Replicas {
         }
 
         // Every shard has the preference, so all of them must remove it.
-        let preferred = self.moves.take_preference(&topic.name, id.index);
+        let preferred = self.new_dirs.take_preference(&topic.name, id.index);
         let Availability::Absent(absence) = self.partitions.availability(id) else { return };
         if cx.owner_of(id) != cx.id || absence == Absence::Deleting {
             return;

@@ -9,6 +9,7 @@ mod recent_appends;
 mod rejections;
 mod requests;
 mod standing_reads;
+mod stuck_reads;
 pub(super) mod tiering;
 
 pub(super) use availability::{Absence, Availability};
@@ -35,14 +36,14 @@ use crate::shard::context::{
     Acks, Context, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest, OwnerResponse, PartitionId,
     PartitionRead,
 };
-use crate::shard::replicas::compression::Uncompressed;
-use crate::shard::replicas::integrity::damage::RepeatedRead;
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::mirrored::read_only_response;
+use crate::shard::replicas::notices::Findings;
 use crate::shard::replicas::partitions::availability::{Health, Readiness};
 use crate::shard::replicas::partitions::rejections::Rejections;
+use crate::shard::replicas::partitions::stuck_reads::{FollowerReads, RepeatedRead};
 use crate::shard::replicas::waiters::WaiterList;
-use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
+use crate::shard::replicas::{LogNotice, ReplicaEvent, Replicas, Timer};
 
 /// The most partitions that one shard can own.
 const PARTITIONS_MAX: u32 = 1 << 20;
@@ -88,14 +89,25 @@ pub(crate) struct Partition {
     is_deleted: bool,
     /// The replication state, if the partition is replicated across brokers.
     pub replica: Option<Box<Replica>>,
-    /// The segments that are left to compress, if the topic compresses them.
-    pub(super) uncompressed: Option<Box<Uncompressed>>,
+    /// Whether the log starts later than it was known to, until it is compared with its leader's.
+    pub(super) has_moved_start: bool,
+    pub findings: Findings,
 }
 
 impl Partition {
     /// Returns `topic-index`, which names the partition's directory and appears in log messages.
     pub(crate) fn name(&self) -> String {
         format!("{}-{}", self.topic, self.id.index)
+    }
+
+    pub(crate) fn is_leading(&self) -> bool {
+        self.replica.as_ref().is_none_or(|replica| replica.is_leading())
+    }
+
+    /// Whether the replica has a leader that is not known to lack any of its records.
+    pub(crate) fn follows_complete_leader(&self) -> bool {
+        let role = self.replica.as_ref().map(|replica| &replica.role);
+        matches!(role, Some(Role::Following { is_ahead: false, .. }))
     }
 }
 
@@ -130,6 +142,7 @@ pub(crate) struct Partitions {
     events: Vec<LogEvent>,
     recent_appends: recent_appends::RecentAppends,
     rejections: Rejections,
+    follower_reads: FollowerReads,
 }
 
 impl Partitions {
@@ -150,6 +163,7 @@ impl Partitions {
             events: Vec::new(),
             recent_appends: recent_appends::RecentAppends::default(),
             rejections: Rejections::default(),
+            follower_reads: FollowerReads::default(),
         }
     }
 
@@ -194,6 +208,11 @@ impl Partitions {
         failed.map(|partition| partition.id).chain(self.offline.iter().copied()).collect()
     }
 
+    /// Lets a follower that is still stuck make its segment a suspect again.
+    pub(crate) fn forget_follower_reads(&mut self) {
+        self.follower_reads.clear();
+    }
+
     /// Whether the shard's checkpoint is outdated.
     pub(super) const fn is_changed(&self) -> bool {
         self.is_changed
@@ -201,7 +220,7 @@ impl Partitions {
 
     /// Marks the shard's checkpoint as outdated.
     #[inline]
-    pub(super) const fn mark_changed(&mut self) {
+    pub(crate) const fn mark_changed(&mut self) {
         self.is_changed = true;
     }
 
@@ -225,7 +244,7 @@ impl Partitions {
     }
 
     /// Iterates over the partitions and their slots in id order.
-    pub(super) fn iter_slots(&self) -> impl Iterator<Item = (u32, &Partition)> {
+    pub(crate) fn iter_slots(&self) -> impl Iterator<Item = (u32, &Partition)> {
         self.by_id
             .values()
             .inspect(visits::record)
@@ -247,15 +266,15 @@ impl Partitions {
         }
     }
 
-    pub(super) fn at(&self, slot: u32) -> Option<&Partition> {
+    pub(crate) fn at(&self, slot: u32) -> Option<&Partition> {
         self.slab.at(slot).map(Box::as_ref)
     }
 
-    pub(super) fn at_mut(&mut self, slot: u32) -> Option<&mut Partition> {
+    pub(crate) fn at_mut(&mut self, slot: u32) -> Option<&mut Partition> {
         self.slab.at_mut(slot).map(Box::as_mut)
     }
 
-    pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+    pub(crate) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
         let key = *self.by_id.get(&id)?;
         self.slab.get_mut(key).map(Box::as_mut)
     }
@@ -269,19 +288,19 @@ impl Partitions {
     }
 
     /// Returns `topic-index` for log messages.
-    pub(super) fn name(&self, slot: u32) -> String {
+    pub(crate) fn name(&self, slot: u32) -> String {
         self.at(slot).map_or_else(String::new, Partition::name)
     }
 
     /// Calls [`Self::touch`] for the partition with this id, and returns the partition.
-    pub(super) fn touch_id(&mut self, id: PartitionId) -> Option<&mut Partition> {
+    pub(crate) fn touch_id(&mut self, id: PartitionId) -> Option<&mut Partition> {
         let slot = self.by_id.get(&id)?.slot;
         self.touch(slot);
         self.at_mut(slot)
     }
 
     /// Schedules a partition's end-of-turn work.
-    pub(super) fn touch(&mut self, slot: u32) {
+    pub(crate) fn touch(&mut self, slot: u32) {
         if let Some(partition) = self.slab.at_mut(slot)
             && !partition.touched
         {
@@ -372,7 +391,7 @@ impl Partitions {
     }
 
     /// Records whether a log's disk has only its headroom left. Returns whether the health changed.
-    pub(super) fn set_at_headroom(
+    pub(crate) fn set_at_headroom(
         &mut self,
         cx: &Context,
         slot: u32,
@@ -392,7 +411,7 @@ impl Partitions {
     }
 
     /// Iterates over the partitions whose files are being deleted.
-    pub(super) fn being_deleted(&self) -> impl Iterator<Item = &Partition> {
+    pub(crate) fn being_deleted(&self) -> impl Iterator<Item = &Partition> {
         self.slab
             .iter()
             .map(|(_, partition)| partition.as_ref())
@@ -439,7 +458,8 @@ impl Partitions {
             health: Health::Working,
             is_deleted: false,
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
-            uncompressed: None,
+            has_moved_start: false,
+            findings: Findings::default(),
         };
         partition.join_disk_budget(cx);
         partition.log.pause_expiry(!cx.may_expire());
@@ -533,15 +553,37 @@ impl Replicas {
 
     /// Removes a partition. Requests no longer find it, and its files are deleted asynchronously.
     pub(super) fn delete_partition(&mut self, cx: &mut Context, id: PartitionId) {
+        self.report_removal(id);
+        self.delete_log(cx, id);
+    }
+
+    /// Renames a replica's directory to `…-stray`. The replica then starts again with an empty log.
+    /// Returns the new path.
+    pub(super) fn rename_partition_to_stray(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+    ) -> Option<PathBuf> {
+        self.report_removal(id);
+        self.rename_log_to_stray(cx, id)
+    }
+
+    fn report_removal(&mut self, id: PartitionId) {
+        if self.partitions.contains(id) {
+            self.events.push_back(LogNotice::Removed(id).into());
+        }
+    }
+
+    /// Like [`Self::delete_partition`], for the upkeep, which needs no notice of its own work.
+    pub(crate) fn delete_log(&mut self, cx: &mut Context, id: PartitionId) {
         if let Some(partition) = self.partitions.get(id) {
             partition.log_removal(cx);
         }
         self.remove_partition(cx, id, Log::delete);
     }
 
-    /// Renames a replica's directory to `…-stray`. The replica then starts again with an empty log.
-    /// Returns the new path.
-    pub(super) fn rename_partition_to_stray(
+    /// Like [`Self::rename_partition_to_stray`], for the upkeep.
+    pub(crate) fn rename_log_to_stray(
         &mut self,
         cx: &mut Context,
         id: PartitionId,
@@ -583,11 +625,7 @@ impl Replicas {
 
         self.flush_merger(cx, id);
         self.followers.stop(id);
-        self.moves.cancel(id);
         self.wals.forget_log(id);
-        self.compactions.forget(cx, id);
-        self.scrubber.forget(cx, id);
-        self.rebuilds.forget(id);
         self.assign_to_tier(cx, id);
     }
 
@@ -775,19 +813,17 @@ impl Replicas {
                 return partition.await_deletion(cx, &mut self.reports, ticket, result, wait_ms);
             }
             OwnerRequest::Producers => Some(OwnerResponse::Producers(Ok(partition.producers()))),
-            OwnerRequest::Size => {
-                Some(OwnerResponse::Size(self.moves.log_size(cx, &self.partitions, id)))
-            }
-            OwnerRequest::Move(dir) => {
-                let result = self.moves.request(cx, &self.partitions, id, dir);
-                Some(OwnerResponse::Size(
-                    result.and_then(|()| self.moves.log_size(cx, &self.partitions, id)),
-                ))
-            }
+            OwnerRequest::Size => return self.request_size(id, ticket, None),
+            OwnerRequest::Move(dir) => return self.request_size(id, ticket, Some(dir)),
         };
         if let Some(response) = response {
             cx.respond(ticket, response);
         }
+    }
+
+    #[cold]
+    fn request_size(&mut self, id: PartitionId, ticket: Ticket, destination: Option<usize>) {
+        self.events.push_back(LogNotice::SizeRequested { id, ticket, destination }.into());
     }
 
     /// Forgets a partition whose log has finished deleting its files.
@@ -803,31 +839,18 @@ impl Replicas {
     }
 
     /// Runs a retention pass over all owned partitions.
-    pub(super) fn enforce_retention(&mut self, cx: &mut Context) {
+    pub(crate) fn enforce_retention(&mut self, cx: &mut Context) {
         self.check_invariants(cx);
         self.partitions.enforce_retention(cx);
-        self.space.on_retention_begun();
-
-        let next = cx.now.mono.plus_ms(cx.setup.storage.retention_check_ms);
-        self.deadlines.add(next, Timer::Retention);
     }
 
     /// Pauses or resumes expiry in all logs, because the node has lost or gained trust in its time.
     #[cold]
-    pub(crate) fn on_clock_changed(&mut self, cx: &mut Context) {
+    pub(crate) fn on_clock_changed(&mut self, cx: &Context) {
         for key in self.partitions.by_id.values() {
             if let Some(partition) = self.partitions.slab.get_mut(*key) {
                 partition.log.pause_expiry(!cx.may_expire());
             }
-        }
-
-        if !cx.may_expire() || !cx.is_serving() {
-            return;
-        }
-        // The checks that fell into the pause are not due again for a long time.
-        self.compactions().end_backoff(cx);
-        if self.space.has_retention_begun() {
-            self.partitions.enforce_retention(cx);
         }
     }
 

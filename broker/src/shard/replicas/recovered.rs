@@ -8,7 +8,7 @@ use tracing::info;
 
 use crate::logging::target;
 use crate::shard::context::{Context, Location, PartitionId, StartupState};
-use crate::shard::replicas::integrity::losses::may_be_shortened;
+use crate::shard::replicas::losses::may_be_shortened;
 use crate::shard::replicas::{Partition, RECOVERY_PROGRESS_MS, Replicas, Timer};
 
 /// A checkpoint is written early once recovery would have to read this many bytes, and at least
@@ -104,6 +104,24 @@ impl Recovered {
     }
 }
 
+impl Partition {
+    /// Records a log that starts later than it was known to, although no retention applies. A crash may
+    /// leave no other trace of lost segments, but a directory from Apache Kafka looks the same.
+    fn check_start(&mut self, opening: &Opening) {
+        let config = &self.log.spec().config;
+        let checkpointed = opening.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.log_start);
+        let has_moved = self.log.log_start_offset() > opening.log_start.max(Offset(checkpointed));
+        self.has_moved_start |= has_moved && config.cleanup_compact && !config.cleanup_delete;
+    }
+
+    /// Whether a log that `check_start` has recorded starts after its leader's. This returns true
+    /// at most once.
+    pub(super) fn lacks_start(&mut self, leader_start: i64) -> bool {
+        std::mem::take(&mut self.has_moved_start)
+            && (0..self.log.log_start_offset().0).contains(&leader_start)
+    }
+}
+
 impl Replicas {
     pub(super) fn begin_recovery_progress(&mut self, cx: &Context, on_disk: &StartupState) {
         let found = on_disk.locations.iter().filter(|(id, location)| {
@@ -146,11 +164,11 @@ impl Replicas {
         opening: &Opening,
         report: &RecoveryReport,
     ) {
-        if let Some(partition) = self.partitions.get(id) {
+        if let Some(partition) = self.partitions.get_mut(id) {
             if may_be_shortened(cx, &partition.log, opening, report) {
                 self.losses.suspect(cx, &mut self.deadlines, id);
             }
-            self.rebuilds.check_start(id, &partition.log, opening);
+            partition.check_start(opening);
         }
 
         // An empty directory takes the place of an only replica whose disk was replaced.

@@ -15,7 +15,6 @@ use tracing::{info, warn};
 
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
-use crate::shard::replicas::integrity::rebuild::Rebuilds;
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::{ReplicaNotice, Timer};
@@ -179,20 +178,14 @@ impl Reports {
     }
 
     /// Examines this shard's replicas and sends the reports to shard 0.
-    pub(super) fn send(
-        &mut self,
-        cx: &mut Context,
-        partitions: &Partitions,
-        rebuilds: &Rebuilds,
-        has_new_disks: bool,
-    ) {
+    pub(super) fn send(&mut self, cx: &mut Context, partitions: &Partitions, has_new_disks: bool) {
         self.find_unwritable_dirs(cx, partitions);
         let mut reports = Vec::new();
         for partition in partitions.iter() {
             if partition.log.is_shortened() {
                 reports.push(plain_report(partition, Condition::Shortened));
             }
-            let Some(report) = self.report_of(cx, partition, rebuilds, has_new_disks) else {
+            let Some(report) = self.report_of(cx, partition, has_new_disks) else {
                 reports.extend(download_report(partition));
                 continue;
             };
@@ -263,7 +256,6 @@ impl Reports {
         &self,
         cx: &Context,
         partition: &Partition,
-        rebuilds: &Rebuilds,
         has_new_disks: bool,
     ) -> Option<ReplicaReport> {
         let id = partition.id;
@@ -284,7 +276,7 @@ impl Reports {
         {
             Condition::Unwritable
         } else {
-            rebuilds.condition(id)?
+            partition.findings.integrity.condition()?
         };
 
         Some(ReplicaReport {

@@ -8,9 +8,9 @@ use millrace_net::messages::api_versions::ReplicaReport;
 use crate::metrics::savings::Savings;
 use crate::metrics::topics::{TopicTally, find_replica};
 use crate::shard::context::{Context, PartitionId, ReceivedByTopic};
-use crate::shard::replicas::compression::sizes::stored_bytes;
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
+use crate::shard::replicas::sizes::stored_bytes;
 
 /// An idle shard visits its logs this often, because deleting a tiered segment changes only a size.
 const REFRESH_NS: u64 = 60_000_000_000;

@@ -19,7 +19,7 @@ use crate::shard::api::Handler;
 use crate::shard::api::table::{self, HANDLED, Handled};
 use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
-use crate::shard::replicas::SpaceMessage;
+use crate::shard::upkeep::SpaceMessage;
 
 /// The first version that has the name and the version of the client's software.
 const SOFTWARE_FROM: i16 = 3;

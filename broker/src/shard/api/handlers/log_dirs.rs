@@ -18,7 +18,7 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId, TopicPartition};
 use crate::shard::network::ReplyTo;
-use crate::shard::replicas::ReplicaMessage;
+use crate::shard::upkeep::UpkeepMessage;
 
 /// No topic can have a longer name, so no directory is remembered for one.
 const TOPIC_BYTES_MAX: usize = 249;
@@ -164,7 +164,7 @@ impl Handler<'_> {
             // Every shard remembers the directories in which the absent replicas are to be created.
             if !absent.is_empty() {
                 let absent: Arc<[_]> = absent.into();
-                handler.cx.send_all(|| ReplicaMessage::Preferences(Arc::clone(&absent)));
+                handler.cx.send_all(|| UpkeepMessage::Preferences(Arc::clone(&absent)));
             }
             handler.reply(to, &response);
         });

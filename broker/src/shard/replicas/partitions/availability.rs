@@ -141,7 +141,7 @@ impl Partition {
     }
 
     /// Whether the log can be read and appended to right now.
-    pub(in crate::shard::replicas) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.is_ready()
             && !self.has_failed()
             && self.log.is_running()

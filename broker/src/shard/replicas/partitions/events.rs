@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use millrace_engine::{LogEvent, Offset, RecoveryReport};
+use millrace_engine::{DeletedRecords, DeletionCause, LogEvent, Offset, RecoveryReport};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, IoError, ShardId};
 use millrace_replication::BrokerId;
@@ -17,7 +17,7 @@ use crate::shard::context::{
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::wal::Batches;
-use crate::shard::replicas::{ReplicaEvent, ReplicaNotice, Replicas, Timer};
+use crate::shard::replicas::{LogNotice, ReplicaEvent, ReplicaNotice, Replicas, Timer};
 
 impl Replicas {
     pub(crate) fn on_log_completion(
@@ -162,7 +162,9 @@ impl Replicas {
                 self.partitions.have_offsets_changed = true;
                 self.wake_waiters(cx, slot);
             }
-            LogEvent::Compaction(event) => self.compactions.on_event(slot, event),
+            LogEvent::Compaction(event) => {
+                self.events.push_back(LogNotice::Compaction(slot, event).into())
+            }
             LogEvent::DiskFull => {
                 let id = partition.id;
                 self.partitions.set_health(cx, slot, Health::Full);
@@ -180,7 +182,7 @@ impl Replicas {
                 let id = partition.id;
                 // The next fetch reports the first offset that remains.
                 self.followers.activate(id);
-                self.scrubber().suspect_segment(cx, id, segment);
+                self.events.push_back(LogNotice::Suspected(id, segment).into());
                 log_corruption(cx, &self.partitions.name(slot), segment, position, reason);
             }
             LogEvent::TxnIndexCorrupt { segment } => {
@@ -194,6 +196,22 @@ impl Replicas {
             LogEvent::RemovalFailed { path, error } => log_remains(&path, error),
             LogEvent::Closed => self.partitions.end_closing(slot),
             LogEvent::Deleted => self.on_log_deleted(cx, slot),
+        }
+    }
+
+    /// Counts a deletion by retention by disk. After any deletion, it has the groups that missed
+    /// records reported.
+    fn report_eviction(&mut self, cx: &Context, id: PartitionId, deleted: DeletedRecords) {
+        if deleted.cause == DeletionCause::RetentionDisk {
+            cx.counters.retention_disk_deletions.add(1);
+            cx.counters.retention_disk_deleted_records.add(deleted.to.0.abs_diff(deleted.from.0));
+        }
+
+        if self.partitions.get(id).is_some_and(|partition| partition.log.is_shortened()) {
+            self.report_soon(cx);
+        }
+        if deleted.from < deleted.to {
+            self.events.push_back(ReplicaEvent::Evicted(id, deleted));
         }
     }
 
@@ -216,7 +234,7 @@ impl Replicas {
         partition.log_opened();
         let opening = partition.opening.take();
         let id = partition.id;
-        self.moves.on_rewritten(id, report.log_end);
+        self.events.push_back(LogNotice::Opened(id, report.log_end).into());
         let is_replicated = partition.replica.is_some();
         let suspects: Vec<_> =
             partition.log.quarantined_segments().chain(report.damaged_from).collect();
@@ -233,14 +251,13 @@ impl Replicas {
             self.suspect_loss(cx, id);
         }
         log_recovery(cx, &self.partitions.name(slot), report);
-        self.restart_compression(cx, id);
         self.assign_to_tier(cx, id);
 
         // A log that was opened again may have other offsets.
         self.followers.activate(id);
         self.wake_waiters(cx, slot);
         for offset in suspects {
-            self.scrubber().suspect_segment(cx, id, offset);
+            self.events.push_back(LogNotice::Suspected(id, offset).into());
         }
 
         // A truncated log resumes in `on_truncated`, after the checkpoint has been written.

@@ -12,8 +12,8 @@ use crate::shard::context::{
     Context, FetchMessage, OwnerRequest, PartitionId, PartitionRead, ReadDone, ReadRedirect,
     WaiterRef, Watch, WokenRead,
 };
-use crate::shard::replicas::Replicas;
 use crate::shard::replicas::throttles::Side;
+use crate::shard::replicas::{LogNotice, Replicas};
 
 impl Replicas {
     /// Reads a partition of any shard. Returns `None` if the result follows with the ticket.
@@ -102,7 +102,7 @@ impl Replicas {
             ReadOutcome::Empty => None,
             ReadOutcome::OutOfRange => return self.read_outside_log(cx, slot, ticket, read),
             ReadOutcome::Failed(ReadError::Corrupt) => {
-                return Some(Err(self.scrubber.corruption_error(cx, partition.id)));
+                return Some(Err(partition.corruption_error(cx)));
             }
             ReadOutcome::Failed(_) => return Some(Err(ErrorCode::KafkaStorageError)),
             ReadOutcome::Pending => {
@@ -129,16 +129,17 @@ impl Replicas {
         }
 
         // A reader that keeps requesting the same offset may have received corrupt batches.
-        if let Some(follower) = read.follower
-            && done.plan.is_some()
-            && partition.log.is_sealed_at(offset)
-        {
-            self.scrubber().record_sealed_read(cx, id, follower.broker, offset);
-        } else if done.plan.is_some()
-            && !read.is_repeated
-            && partition.repeated_read.is_stuck_at(cx.now.mono, offset)
-        {
-            self.scrubber().suspect_segment(cx, id, offset);
+        let is_stuck = done.plan.is_some()
+            && match read.follower {
+                Some(follower) if partition.log.is_sealed_at(offset) => {
+                    self.partitions.follower_reads.is_stuck_at(id, follower.broker, offset)
+                }
+                Some(_) | None => {
+                    !read.is_repeated && partition.repeated_read.is_stuck_at(cx.now.mono, offset)
+                }
+            };
+        if is_stuck {
+            self.events.push_back(LogNotice::Suspected(id, offset).into());
         }
         Some(Ok(done))
     }

@@ -1,82 +1,14 @@
-//! How much room the logs on a disk have, and how far deleting them helps.
+//! What a disk has lacked, and how far deleting its logs helps.
 
 use std::collections::VecDeque;
 
-use millrace_engine::{DiskBudget, DiskUsage, SpaceLevel};
+use millrace_engine::SpaceLevel;
 use millrace_io::Mono;
+
+use crate::shared::limits::Room;
 
 /// How long a file system may take to report the space of a removed file, in milliseconds.
 const FREEING_MS: u64 = 10_000;
-
-/// The logs' size compared with their limit, in bytes. The percentage applies to the capacity.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Room {
-    pub(super) stored: u64,
-    /// The logs plus the free space. Other files and snapshots are not part of it.
-    pub(super) capacity: u64,
-    /// The part of the capacity that should stay free.
-    pub(super) reserve: u64,
-}
-
-impl Room {
-    pub(super) fn new(usage: DiskUsage, stored: u64) -> Self {
-        if usage.total_bytes == 0 {
-            return Self { stored, capacity: u64::MAX, ..Self::default() };
-        }
-
-        let capacity = stored.saturating_add(usage.free_bytes);
-        Self { stored, capacity, reserve: usage.reserve_bytes(capacity) }
-    }
-
-    /// Returns the room for a replica that moves here, to which tiered copies give way.
-    pub(super) fn for_moves(budget: &DiskBudget) -> u64 {
-        let logs = budget.logs();
-        let room = Self::new(budget.usage(), logs.bytes);
-        let room = Self { stored: logs.bytes.saturating_sub(logs.tiered_bytes), ..room };
-        // The copy continues until the next measurement.
-        room.spare().saturating_sub(room.tolerance() / 2)
-    }
-
-    /// Takes what compression will save out of the excess, so that it is not deleted. Enough
-    /// excess remains to keep producers and compression itself working meanwhile.
-    pub(super) fn expecting(self, saving: u64, headroom: u64) -> Self {
-        let working_space = self.tolerance().max(4 * headroom);
-        let waived = saving.min(self.excess()).min(self.reserve.saturating_sub(working_space));
-        Self { stored: self.stored.saturating_sub(waived), ..self }
-    }
-
-    pub(super) const fn excess(self) -> u64 {
-        self.reserve.saturating_sub(self.capacity - self.stored)
-    }
-
-    pub(super) const fn spare(self) -> u64 {
-        (self.capacity - self.stored).saturating_sub(self.reserve)
-    }
-
-    /// Returns an excess that is normal, because equal disks differ a little.
-    pub(super) fn tolerance(self) -> u64 {
-        (self.capacity / 20).min(self.reserve / 2)
-    }
-}
-
-/// What the logs on a disk may take, whatever other files there are.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct OwnLimit {
-    pub(super) bytes: u64,
-    /// That limit with its [`Room::tolerance`].
-    pub(super) tolerated_bytes: u64,
-}
-
-impl OwnLimit {
-    /// `size_bytes` is the largest size that the file system has reported.
-    pub(super) fn new(usage: DiskUsage, stored: u64, size_bytes: u64) -> Self {
-        // A file system that compresses holds more than its size.
-        let reported = Room::new(usage, stored).capacity.max(usage.total_bytes);
-        let capacity = reported.saturating_add(size_bytes.saturating_sub(usage.total_bytes));
-        let empty = Room { stored: 0, capacity, reserve: usage.reserve_bytes(capacity) };
-        Self { bytes: empty.spare(), tolerated_bytes: empty.spare() + empty.tolerance() }
-    }
-}
 
 /// What a disk has lacked in its recent rounds, oldest first.
 #[derive(Debug, Default)]
@@ -170,7 +102,10 @@ impl Limiter {
 
 #[cfg(test)]
 mod tests {
+    use millrace_engine::DiskUsage;
+
     use super::*;
+    use crate::shared::limits::OwnLimit;
 
     #[test]
     fn pending_compression_leaves_only_the_excess_that_frees_working_space() {

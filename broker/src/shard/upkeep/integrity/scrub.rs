@@ -14,7 +14,7 @@
 //! quarantined, a reader is stuck in it or its log cannot be compacted. One that cannot be repaired
 //! is logged once and retried (`damage.rs`). A pass continues after a restart (`progress.rs`).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use millrace_engine::scrub::{Boundary, CRC_MISMATCH, Damage, Repair, Scrub, SegmentExtent};
@@ -22,21 +22,19 @@ use millrace_engine::segment::{SKIP_SUFFIX, file_name, log_name};
 use millrace_engine::{BatchIter, BatchView, Log, Offset};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Computed, FileRef, IoErrorKind, Mono, Op, OpenMode, Token, Work};
-use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
 use tracing::{error, info};
 
-use super::damage::{Attempt, DamagedSegments, Remedy, STUCK_READS, SegmentKey};
+use super::damage::{Attempt, DamagedSegments, Remedy, SegmentKey};
 use super::progress::{Progress, ProgressFile};
 use crate::logging::target;
 use crate::shard::context::{Context, MessageBatch, PartitionId, TokenOwner};
 use crate::shard::network::Network;
-use crate::shard::replicas::Timer;
-use crate::shard::replicas::compaction::Compactions;
-use crate::shard::replicas::integrity::repair::{begin_repair_fetch, end_repair_fetch};
-use crate::shard::replicas::moves::Moves;
-use crate::shard::replicas::partitions::Partitions;
-use crate::shard::replicas::reports::Reports;
+use crate::shard::replicas::{Replicas, repair_sources};
+use crate::shard::upkeep::Timer;
+use crate::shard::upkeep::compaction::Compactions;
+use crate::shard::upkeep::integrity::repair::{begin_repair_fetch, end_repair_fetch};
+use crate::shard::upkeep::moves::Moves;
 
 /// The longest delay before the first pass and between reads of the settings.
 const RETRY_MS: u64 = 60_000;
@@ -49,7 +47,7 @@ const IO_ERROR: &str = "an I/O error";
 
 /// The scrub state of one shard.
 #[derive(Debug, Default)]
-pub(in crate::shard::replicas) struct Scrubber {
+pub(in crate::shard::upkeep) struct Scrubber {
     deadline: Option<Mono>,
     job: Option<Job>,
     /// The partitions left in this pass, each with the offset to continue at.
@@ -62,8 +60,6 @@ pub(in crate::shard::replicas) struct Scrubber {
     resumed: Option<(PartitionId, Boundary)>,
     /// Segments to verify first, by partition and base offset.
     suspects: BTreeSet<SegmentKey>,
-    /// The last offset that each lagging follower was sent batches for, and how many times.
-    follower_reads: BTreeMap<(PartitionId, BrokerId), (Offset, u32)>,
     damaged: DamagedSegments,
 }
 
@@ -138,12 +134,12 @@ impl Job {
 const TOKEN: Token = TokenOwner::Scrub.token(0);
 
 impl Scrubber {
-    pub(in crate::shard::replicas) const fn damaged(&self) -> &DamagedSegments {
+    pub(in crate::shard::upkeep) const fn damaged(&self) -> &DamagedSegments {
         &self.damaged
     }
 
     /// Drops the findings about a replica that is removed.
-    pub(in crate::shard::replicas) fn forget(&mut self, cx: &Context, id: PartitionId) {
+    pub(in crate::shard::upkeep) fn forget(&mut self, cx: &Context, id: PartitionId) {
         self.paused.take_if(|(paused, _)| *paused == id);
         if let Some(job) = &mut self.job {
             job.is_cancelled |= job.id == id;
@@ -154,7 +150,7 @@ impl Scrubber {
     }
 
     /// Verifies a moved log's current segment again, because the open file is the old one.
-    pub(in crate::shard::replicas) fn on_relocated(&mut self, id: PartitionId) {
+    pub(in crate::shard::upkeep) fn on_relocated(&mut self, id: PartitionId) {
         if let Some(job) = &mut self.job
             && job.id == id
         {
@@ -162,40 +158,20 @@ impl Scrubber {
             self.suspects.insert(job.key());
         }
     }
-
-    /// Returns the error for a read of corrupt data. Clients retry a storage error silently, which is
-    /// right only while a repair is possible.
-    #[cold]
-    pub(in crate::shard::replicas) fn corruption_error(
-        &self,
-        cx: &Context,
-        id: PartitionId,
-    ) -> ErrorCode {
-        let remedy = self.damaged.remedy(cx.now.mono, id);
-        if remedy == Some(Remedy::Unavailable)
-            || other_isr_members(cx, id).is_empty()
-            || !is_scrub_on(cx)
-        {
-            ErrorCode::CorruptMessage
-        } else {
-            ErrorCode::KafkaStorageError
-        }
-    }
 }
 
 /// [`Scrubber`] with the logs and the parts that a repair affects, borrowed for one call.
-pub(in crate::shard::replicas) struct ScrubberMut<'a> {
+pub(in crate::shard::upkeep) struct ScrubberMut<'a> {
     pub state: &'a mut Scrubber,
-    pub partitions: &'a mut Partitions,
+    pub replicas: &'a mut Replicas,
     pub compactions: &'a mut Compactions,
     pub moves: &'a mut Moves,
-    pub reports: &'a mut Reports,
     pub deadlines: &'a mut Deadlines<Timer>,
 }
 
 impl ScrubberMut<'_> {
     /// Schedules the next pass or repair.
-    pub(in crate::shard::replicas) fn schedule(&mut self, cx: &Context) {
+    pub(in crate::shard::upkeep) fn schedule(&mut self, cx: &Context) {
         let pass_ms = cx.settings.scrub_interval_ms.min(RETRY_MS);
         self.wake_in(cx, pass_ms.min(self.ms_to_urgent_job(cx)));
     }
@@ -218,14 +194,15 @@ impl ScrubberMut<'_> {
     }
 
     /// Queues the segment that holds `offset` for verification ahead of the pass.
-    pub(in crate::shard::replicas) fn suspect_segment(
+    pub(in crate::shard::upkeep) fn suspect_segment(
         &mut self,
         cx: &Context,
         id: PartitionId,
         offset: Offset,
     ) {
         let segment = self
-            .partitions
+            .replicas
+            .partitions()
             .get(id)
             .filter(|partition| !partition.has_failed())
             .and_then(|partition| partition.log.extent_from(offset));
@@ -238,7 +215,7 @@ impl ScrubberMut<'_> {
     }
 
     /// Retries a replica's repairs at once, because its ISR may have gained a source.
-    pub(in crate::shard::replicas) fn retry_repairs(&mut self, cx: &Context, id: PartitionId) {
+    pub(in crate::shard::upkeep) fn retry_repairs(&mut self, cx: &Context, id: PartitionId) {
         let is_due = self.state.damaged.retry_unavailable(cx.now.mono, id);
         if is_due && self.state.job.is_none() && cx.is_serving() {
             self.wake_in(cx, 0);
@@ -246,10 +223,13 @@ impl ScrubberMut<'_> {
     }
 
     /// Queues all sealed segments of a log for verification ahead of the pass.
-    pub(in crate::shard::replicas) fn suspect_log(&mut self, cx: &Context, id: PartitionId) {
+    pub(in crate::shard::upkeep) fn suspect_log(&mut self, cx: &Context, id: PartitionId) {
         let mut offset = Offset(0);
-        while let Some(segment) =
-            self.partitions.get(id).and_then(|partition| partition.log.extent_from(offset))
+        while let Some(segment) = self
+            .replicas
+            .partitions()
+            .get(id)
+            .and_then(|partition| partition.log.extent_from(offset))
             && !segment.is_active
         {
             self.suspect_segment(cx, id, segment.base);
@@ -257,25 +237,14 @@ impl ScrubberMut<'_> {
         }
     }
 
-    /// Records a follower's read of a sealed segment. Repeated reads make the segment a suspect.
-    pub(in crate::shard::replicas) fn record_sealed_read(
-        &mut self,
-        cx: &Context,
-        id: PartitionId,
-        follower: BrokerId,
-        offset: Offset,
-    ) {
-        let (last_offset, count) = self.state.follower_reads.entry((id, follower)).or_default();
-        *count = if *last_offset == offset { count.saturating_add(1) } else { 1 };
-        *last_offset = offset;
-        if *count == STUCK_READS {
-            self.suspect_segment(cx, id, offset);
-        }
-    }
-
     /// Returns a job's log, unless its segment has changed or is gone.
     fn log_of(&self, job: &Job) -> Option<&Log> {
-        let log = &self.partitions.get(job.id).filter(|partition| !partition.has_failed())?.log;
+        let log = &self
+            .replicas
+            .partitions()
+            .get(job.id)
+            .filter(|partition| !partition.has_failed())?
+            .log;
         (log.has_extent(job.scrub.segment()) && !job.is_cancelled).then_some(log)
     }
 
@@ -287,7 +256,7 @@ impl ScrubberMut<'_> {
     }
 
     /// Times out a repair's fetch, continues a throttled job, or starts the next job.
-    pub(in crate::shard::replicas) fn on_timer(&mut self, cx: &mut Context, network: &mut Network) {
+    pub(in crate::shard::upkeep) fn on_timer(&mut self, cx: &mut Context, network: &mut Network) {
         self.state.deadline = None;
         if cx.is_stopping() {
             return;
@@ -325,8 +294,11 @@ impl ScrubberMut<'_> {
     /// Chooses a suspect, else a corrupt segment whose retry is due, else the pass's next segment.
     fn next_job(&mut self, cx: &mut Context) -> Option<Job> {
         while let Some((id, base)) = self.state.suspects.pop_first() {
-            if let Some(segment) =
-                self.partitions.get(id).and_then(|partition| partition.log.extent_from(base))
+            if let Some(segment) = self
+                .replicas
+                .partitions()
+                .get(id)
+                .and_then(|partition| partition.log.extent_from(base))
             {
                 return Some(Job::new(id, Scrub::new(segment)));
             }
@@ -347,7 +319,7 @@ impl ScrubberMut<'_> {
             let next_pass = self.state.pass_started.map(|started| started.plus_ms(interval_ms));
             let is_due = next_pass.is_none_or(|next_pass| cx.now.mono >= next_pass);
             if !is_due
-                || self.partitions.iter().next().is_none()
+                || self.replicas.partitions().iter().next().is_none()
                 || !self.state.progress.ensure_read(cx)
             {
                 return None;
@@ -358,8 +330,11 @@ impl ScrubberMut<'_> {
         }
 
         while let Some((id, offset)) = self.state.pass.pop_front() {
-            if let Some(segment) =
-                self.partitions.get(id).and_then(|partition| partition.log.extent_from(offset))
+            if let Some(segment) = self
+                .replicas
+                .partitions()
+                .get(id)
+                .and_then(|partition| partition.log.extent_from(offset))
             {
                 // The active segment grows, so the pass does not come back for its new batches.
                 let next = if segment.is_active { Offset(i64::MAX) } else { segment.end };
@@ -376,7 +351,8 @@ impl ScrubberMut<'_> {
 
     /// Queues the partitions of a pass, without what the previous process has verified.
     fn begin_pass(&mut self, cx: &Context, stored: Option<Progress>) {
-        let ids: BTreeSet<_> = self.partitions.iter().map(|partition| partition.id).collect();
+        let ids: BTreeSet<_> =
+            self.replicas.partitions().iter().map(|partition| partition.id).collect();
         let start = |id| match stored {
             Some(stored) if id < stored.id => None,
             Some(stored) if id == stored.id => Some((id, stored.base)),
@@ -385,7 +361,7 @@ impl ScrubberMut<'_> {
 
         self.state.pass = ids.into_iter().filter_map(start).collect();
         self.state.pass_started = Some(cx.now.mono);
-        self.state.follower_reads.clear();
+        self.replicas.partitions_mut().forget_follower_reads();
     }
 
     /// Continues within a segment, if the previous process stopped there.
@@ -433,8 +409,16 @@ impl ScrubberMut<'_> {
     /// Unmarks a segment that is intact, gone or replaced. Returns true if it was corrupt.
     fn forget_damage(&mut self, cx: &Context, job: &Job) -> bool {
         let was_corrupt = self.state.damaged.remove(job.key());
-        cx.counters.segments_corrupt.set(self.state.damaged.count());
+        self.on_damage_changed(cx, job.id);
         was_corrupt
+    }
+
+    fn on_damage_changed(&mut self, cx: &Context, id: PartitionId) {
+        cx.counters.segments_corrupt.set(self.state.damaged.count());
+        if let Some(partition) = self.replicas.partitions_mut().get_mut(id) {
+            let remedy = self.state.damaged.remedy(cx.now.mono, id);
+            partition.findings.is_beyond_repair = remedy == Some(Remedy::Unavailable);
+        }
     }
 
     /// Ends a job whose segment has changed. A damaged or suspect segment is queued again.
@@ -454,14 +438,14 @@ impl ScrubberMut<'_> {
             self.compactions.retry(cx, job.id);
         }
 
-        if let Some(partition) = self.partitions.touch_id(job.id) {
+        if let Some(partition) = self.replicas.partitions_mut().touch_id(job.id) {
             partition.log.lift_quarantine(base, bytes, &mut cx.ops);
         }
         self.wake_in(cx, 0);
     }
 
     fn log_segment(&self, job: &Job, finding: Finding, text: &str) {
-        if let Some(partition) = self.partitions.get(job.id) {
+        if let Some(partition) = self.replicas.partitions().get(job.id) {
             let file = log_name(job.scrub.segment().base);
             let name = partition.name();
             if finding == Finding::Corruption {
@@ -473,7 +457,7 @@ impl ScrubberMut<'_> {
     }
 
     /// Continues the job, which opens its segment and then reads and verifies one piece at a time.
-    pub(in crate::shard::replicas) fn on_completion(
+    pub(in crate::shard::upkeep) fn on_completion(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
@@ -501,7 +485,7 @@ impl ScrubberMut<'_> {
             (Step::Opening, Completion::Opened { result: Ok((file, _)), .. }) => {
                 job.file = Some(file);
                 if !segment.is_active
-                    && let Some(partition) = self.partitions.get_mut(job.id)
+                    && let Some(partition) = self.replicas.partitions_mut().get_mut(job.id)
                 {
                     // The segment may leave the page cache, so fetches must prefetch it.
                     let hot_mark = partition.log.hot_mark().max(segment.end);
@@ -605,11 +589,12 @@ impl ScrubberMut<'_> {
         let segment = job.scrub.segment();
         job.scrub = Scrub::at(segment, from);
         job.is_of_pass = false;
-        job.sources = other_isr_members(cx, job.id);
+        job.sources = repair_sources(cx, job.id);
         job.attempt = Attempt::NoSource;
         job.repair_mode = OpenMode::ReadWrite;
 
-        let log = &mut self.partitions.touch_id(job.id).expect("the job has a log").log;
+        let log =
+            &mut self.replicas.partitions_mut().touch_id(job.id).expect("the job has a log").log;
         match reason {
             CRC_MISMATCH | IO_ERROR => {}
             // An open file is still readable, but new batches need one that has a name.
@@ -620,7 +605,7 @@ impl ScrubberMut<'_> {
 
         let is_new = !self.state.damaged.contains(job.key());
         self.state.damaged.insert(cx.now.mono, job.key(), job.scrub);
-        cx.counters.segments_corrupt.set(self.state.damaged.count());
+        self.on_damage_changed(cx, job.id);
         if is_new {
             let remedy = if job.sources.is_empty() {
                 format!(
@@ -644,7 +629,8 @@ impl ScrubberMut<'_> {
     fn try_next_source(&mut self, cx: &Context, network: &mut Network, mut job: Job) {
         let Some(source) = job.sources.pop() else {
             self.state.damaged.on_attempt(cx.now.mono, job.key(), job.attempt);
-            self.reports.check_soon(cx, self.deadlines);
+            self.on_damage_changed(cx, job.id);
+            self.replicas.report_soon(cx);
             return self.wake_in(cx, 0);
         };
 
@@ -654,12 +640,12 @@ impl ScrubberMut<'_> {
     }
 
     /// The partition and offset to fetch from `source`, if a repair waits for that broker.
-    pub(in crate::shard::replicas) fn wanted_for_repair(
+    pub(in crate::shard::upkeep) fn wanted_for_repair(
         &self,
         source: BrokerId,
     ) -> Option<(PartitionId, Offset)> {
         let job = self.state.job.as_ref()?;
-        let log = &self.partitions.get(job.id)?.log;
+        let log = &self.replicas.partitions().get(job.id)?.log;
         let is_waiting = matches!(job.step, Step::Fetching(broker) if broker == source);
         if !is_waiting {
             return None;
@@ -668,7 +654,7 @@ impl ScrubberMut<'_> {
     }
 
     /// Handles the batches that a replica sent for a repair. They are empty if the fetch failed.
-    pub(in crate::shard::replicas) fn on_repair_fetched(
+    pub(in crate::shard::upkeep) fn on_repair_fetched(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
@@ -701,7 +687,8 @@ impl ScrubberMut<'_> {
     fn reserve_space(&self, cx: &Context, job: &Job, end: u64) -> bool {
         let bytes = end.saturating_sub(job.file_bytes);
         let budget = self
-            .partitions
+            .replicas
+            .partitions()
             .get(job.id)
             .and_then(|partition| cx.disk_budgets.get(partition.log_dir));
         let Some(budget) = budget.filter(|_| bytes > 0) else { return true };
@@ -765,6 +752,7 @@ impl ScrubberMut<'_> {
                     return self.try_next_source(cx, network, job);
                 };
                 self.state.damaged.on_attempt(cx.now.mono, job.key(), Attempt::Fit);
+                self.on_damage_changed(cx, job.id);
                 if !self.reserve_space(cx, &job, position + patch.len() as u64) {
                     return self.wake_in(cx, 0);
                 }
@@ -788,7 +776,12 @@ impl ScrubberMut<'_> {
             }
             (Step::Syncing(..), Completion::Done { result: Err(error), .. }) => {
                 // Another scrub would find the patch in the page cache, although the disk may lack it.
-                let log = &mut self.partitions.touch_id(job.id).expect("the job has a log").log;
+                let log = &mut self
+                    .replicas
+                    .partitions_mut()
+                    .touch_id(job.id)
+                    .expect("the job has a log")
+                    .log;
                 log.fail(format!("syncing the repaired segment {} failed: {error}", segment.base));
                 return self.wake_in(cx, 0);
             }
@@ -798,12 +791,6 @@ impl ScrubberMut<'_> {
         cx.ops.push(op);
         self.state.job = Some(Job { step, ..job });
     }
-}
-
-/// Returns the brokers from which a replica can be repaired.
-fn other_isr_members(cx: &Context, id: PartitionId) -> Vec<BrokerId> {
-    let members = cx.partition_metadata(id).into_iter().flat_map(|metadata| &metadata.isr).copied();
-    members.filter(|broker| broker.0 != cx.setup.node_id).collect()
 }
 
 fn is_scrub_on(cx: &Context) -> bool {

@@ -7,18 +7,17 @@ use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use tracing::warn;
 
-use super::first_dir_on_disk;
-use super::room::{OwnLimit, Room};
 use crate::logging::target;
 use crate::metrics::disks::WaitingCopy;
 use crate::shard::context::Context;
-use crate::shard::replicas::Partition;
-use crate::shard::replicas::compression::sizes;
 use crate::shard::replicas::leading::Role;
+use crate::shard::replicas::sizes;
+use crate::shard::replicas::{Compression, Partition};
+use crate::shared::limits::{OwnLimit, Room};
 
 /// Why a replica that catches up does not fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::shard::replicas) enum Wait {
+pub(crate) enum Wait {
     /// It is being added, and would displace records or stop producers.
     Move,
     /// It has not been in sync on its disk, which is too small for it.
@@ -28,12 +27,12 @@ pub(in crate::shard::replicas) enum Wait {
 }
 
 /// Returns how much a move may add to a log directory before retention by disk would delete records.
-pub(in crate::shard::replicas) fn room_for_moves(cx: &Context, dir: usize) -> u64 {
+pub(crate) fn room_for_moves(cx: &Context, dir: usize) -> u64 {
     cx.disk_budgets.get(dir).map_or(u64::MAX, |budget| Room::for_moves(budget))
 }
 
 /// Publishes a shard's waiting copies, and logs when there are more.
-pub(in crate::shard::replicas) fn publish_waiting_copies(cx: &Context, copies: Vec<WaitingCopy>) {
+pub(crate) fn publish_waiting_copies(cx: &Context, copies: Vec<WaitingCopy>) {
     let count = copies.len() as u64;
     if count > cx.counters.copies_awaiting_room.get() {
         warn!(
@@ -48,8 +47,19 @@ pub(in crate::shard::replicas) fn publish_waiting_copies(cx: &Context, copies: V
 }
 
 impl Partition {
+    /// Makes the log count its writes in the budget of its log directory.
+    pub(crate) fn join_disk_budget(&mut self, cx: &Context) {
+        if let Some(budget) = cx.disk_budgets.get(self.log_dir) {
+            self.log.set_disk_budget(Arc::clone(budget), cx.id, is_internal_topic(&self.topic));
+        }
+    }
+
+    pub(crate) fn is_on_disk_of(&self, cx: &Context, dir: usize) -> bool {
+        Arc::ptr_eq(&cx.disk_budgets[self.log_dir], &cx.disk_budgets[dir])
+    }
+
     /// Whether the replica has been in sync on its disk. If it is now, that is recorded.
-    pub(in crate::shard::replicas) fn has_been_in_sync(&self, cx: &Context) -> bool {
+    pub(crate) fn has_been_in_sync(&self, cx: &Context) -> bool {
         let Some(metadata) = cx.partition_metadata(self.id) else { return false };
         if cx.disk_budgets.is_empty() || self.log.is_shortened() || self.is_being_added(cx) {
             return false;
@@ -59,7 +69,7 @@ impl Partition {
         let is_in_sync = cx.is_serving()
             && metadata.leader != BrokerId::NONE
             && metadata.isr.contains(&BrokerId(cx.setup.node_id));
-        cx.setup.shared.limits.disks.with(first_dir_on_disk(cx, self.log_dir), |disk| {
+        cx.setup.shared.limits.disks.with(cx.first_dir_on_disk(self.log_dir), |disk| {
             disk.is_changed |= is_in_sync && disk.history.partitions.insert(self.id);
             disk.history.partitions.contains(&self.id)
         })
@@ -74,7 +84,7 @@ impl Partition {
 
     /// Returns why a follower must not copy more yet. An admitted move reserves the room that it needs.
     #[cold]
-    pub(in crate::shard::replicas) fn awaited_room(&self, cx: &Context) -> Option<Wait> {
+    pub(crate) fn awaited_room(&self, cx: &Context) -> Option<Wait> {
         let budget = cx.disk_budgets.get(self.log_dir)?;
         let is_in_isr = cx.partition_metadata(self.id)?.isr.contains(&BrokerId(cx.setup.node_id));
         if is_in_isr || is_internal_topic(&self.topic) {
@@ -87,7 +97,7 @@ impl Partition {
         let usage = budget.usage();
         let stored_bytes = budget.logs().bytes;
         let (limit, extra_bytes, has_nothing_to_delete) =
-            cx.setup.shared.limits.disks.with(first_dir_on_disk(cx, self.log_dir), |disk| {
+            cx.setup.shared.limits.disks.with(cx.first_dir_on_disk(self.log_dir), |disk| {
                 let limit = OwnLimit::new(usage, stored_bytes, disk.history.size_bytes);
                 (limit, disk.extra_bytes, disk.has_nothing_to_delete)
             });
@@ -115,7 +125,7 @@ impl Partition {
         }
 
         let bytes = self.missing_bytes(cx);
-        let disk = first_dir_on_disk(cx, self.log_dir);
+        let disk = cx.first_dir_on_disk(self.log_dir);
         bytes == 0
             || cx.setup.shared.limits.incoming.reserve(cx.now.mono, self.id, disk, bytes, room)
     }
@@ -135,24 +145,29 @@ impl Partition {
     }
 
     /// Estimates the disk space for the records that a follower lacks, from those that it has.
-    pub(in crate::shard::replicas) fn missing_bytes(&self, cx: &Context) -> u64 {
+    pub(crate) fn missing_bytes(&self, cx: &Context) -> u64 {
         if !self.is_open() {
             return 0;
         }
 
         let record_bytes = self.log.retained_bytes().div_ceil(self.local_records().max(1));
-        self.expected_stored_bytes(cx, record_bytes.saturating_mul(self.missing_records()))
+        let bytes = record_bytes.saturating_mul(self.missing_records());
+        match self.findings.compression {
+            Compression::Off => bytes,
+            Compression::Untried => 0,
+            Compression::Tried => sizes::as_compressed(cx, &self.log, bytes),
+        }
     }
 
     /// Describes a replica that has not been in sync on its disk, if it waits for room there.
-    pub(in crate::shard::replicas) fn waiting_copy(&self, cx: &Context) -> Option<WaitingCopy> {
+    pub(crate) fn waiting_copy(&self, cx: &Context) -> Option<WaitingCopy> {
         let is_waiting = self.is_open()
             && self.missing_records() > 0
             && self.awaited_room(cx) == Some(Wait::Copy);
 
         is_waiting.then(|| WaitingCopy {
             id: self.id,
-            disk: first_dir_on_disk(cx, self.log_dir),
+            disk: cx.first_dir_on_disk(self.log_dir),
             records: self.local_records().saturating_add(self.missing_records()),
             stored_bytes: sizes::retained_bytes(cx, &self.log),
             missing_bytes: self.missing_bytes(cx),

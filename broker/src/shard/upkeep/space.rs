@@ -4,7 +4,6 @@
 //!
 //! Log directories on one file system share a budget, and the first of them stands for the disk.
 
-mod copies;
 mod decision;
 mod history;
 mod peers;
@@ -13,17 +12,13 @@ mod retention;
 mod room;
 mod survey;
 
-pub(super) use copies::{Wait, publish_waiting_copies, room_for_moves};
-
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use millrace_engine::{DeletedRecords, DeletionCause, DiskUsage, Offset, SpaceLevel};
+use millrace_engine::{DeletionCause, DiskUsage, Offset, SpaceLevel};
 use millrace_io::deadlines::earliest;
 use millrace_io::{Completion, Mono, ShardId, Token};
 use millrace_net::messages::api_versions::{DiskDeletion, DiskReport, DiskShortage};
 use millrace_replication::BrokerId;
-use millrace_replication::controller::is_internal_topic;
 use tracing::{info, warn};
 
 use self::peers::{CONFIRM_MS, Peers, REPORT_MS};
@@ -32,7 +27,8 @@ use self::survey::Survey;
 use crate::logging::target;
 use crate::shard::context::{Context, Message, MessageBatch, PartitionId};
 use crate::shard::network::{Channel, Network, PeerEvent};
-use crate::shard::replicas::{Partition, ReplicaEvent, ReplicaMessage, Replicas, Timer};
+use crate::shard::replicas::Partition;
+use crate::shard::upkeep::{Timer, UpkeepMessage, UpkeepMut};
 
 /// The logs on a disk that stays low on space are visited this often, in milliseconds.
 const RELEASE_MS: u64 = 500;
@@ -56,7 +52,7 @@ pub(crate) enum SpaceMessage {
 
 impl From<SpaceMessage> for Message {
     fn from(message: SpaceMessage) -> Self {
-        ReplicaMessage::Space(message).into()
+        UpkeepMessage::Space(message).into()
     }
 }
 
@@ -69,8 +65,6 @@ pub(super) struct Space {
     active_until: Mono,
     /// When a shortage that another broker has too is measured and reported again.
     confirm_at: Mono,
-    /// Whether `log.initial.task.delay.ms` has passed, before which no retention limit applies.
-    has_retention_begun: bool,
 }
 
 #[derive(Debug, Default)]
@@ -81,18 +75,10 @@ struct Disk {
 }
 
 impl Space {
-    pub(super) const fn on_retention_begun(&mut self) {
-        self.has_retention_begun = true;
-    }
-
-    pub(super) const fn has_retention_begun(&self) -> bool {
-        self.has_retention_begun
-    }
-
     /// Sends the reports that are due to the other brokers.
     fn report(&mut self, cx: &mut Context, network: &mut Network) {
         let shortage = |dir: usize| {
-            let rounds = &self.disks.get(&first_dir_on_disk(cx, dir))?.rounds;
+            let rounds = &self.disks.get(&cx.first_dir_on_disk(dir))?.rounds;
             let (capacity, lacking) = rounds.shortage(&cx.disk_budgets[dir]);
             // A disk that has not been surveyed yet is omitted.
             (capacity > 0).then_some(DiskShortage {
@@ -130,53 +116,34 @@ impl Space {
     }
 }
 
-fn first_dir_on_disk(cx: &Context, dir: usize) -> usize {
-    (0..dir)
-        .find(|other| Arc::ptr_eq(&cx.disk_budgets[*other], &cx.disk_budgets[dir]))
-        .unwrap_or(dir)
-}
-
-impl Partition {
-    /// Makes the log count its writes in the budget of its log directory.
-    pub(super) fn join_disk_budget(&mut self, cx: &Context) {
-        if let Some(budget) = cx.disk_budgets.get(self.log_dir) {
-            self.log.set_disk_budget(Arc::clone(budget), cx.id, is_internal_topic(&self.topic));
-        }
-    }
-
-    fn is_leading(&self) -> bool {
-        self.replica.as_ref().is_none_or(|replica| replica.is_leading())
-    }
-
-    fn is_on_disk_of(&self, cx: &Context, dir: usize) -> bool {
-        Arc::ptr_eq(&cx.disk_budgets[self.log_dir], &cx.disk_budgets[dir])
-    }
-}
-
-impl Replicas {
+impl UpkeepMut<'_> {
     /// Makes the next turn act on the latest measurements.
     pub(crate) fn check_space_soon(&mut self, cx: &Context) {
         if cx.is_serving() && !cx.disk_budgets.is_empty() {
-            self.deadlines.reset(&mut self.space.check_at, Some(cx.now.mono), Timer::Space);
+            self.state.deadlines.reset(
+                &mut self.state.space.check_at,
+                Some(cx.now.mono),
+                Timer::Space,
+            );
         }
     }
 
     pub(super) fn on_space_due(&mut self, cx: &mut Context, network: &mut Network) {
-        self.space.check_at = None;
+        self.state.space.check_at = None;
         if !cx.is_serving() {
             return;
         }
 
         let now = cx.now.mono;
         if cx.settings.retention_disk_percent.is_some() && cx.setup.has_broker() {
-            self.space.active_until = now.plus_ms(LINGER_MS);
+            self.state.space.active_until = now.plus_ms(LINGER_MS);
         }
-        let is_active = cx.id == ShardId(0) && now < self.space.active_until;
-        self.space.peers.connect(cx, network, is_active);
+        let is_active = cx.id == ShardId(0) && now < self.state.space.active_until;
+        self.state.space.peers.connect(cx, network, is_active);
 
         let mut next = is_active.then(|| now.plus_ms(REPORT_MS));
         for dir in 0..cx.disk_budgets.len() {
-            if first_dir_on_disk(cx, dir) != dir {
+            if cx.first_dir_on_disk(dir) != dir {
                 continue;
             }
             let budget = &cx.disk_budgets[dir];
@@ -187,18 +154,19 @@ impl Replicas {
             let usage = budget.usage();
             self.follow_level(cx, dir, usage);
             if is_active {
-                let rounds = &mut self.space.disks.entry(dir).or_default().rounds;
-                next = earliest([next, rounds.advance(cx, &mut self.space.peers, dir, usage)]);
+                let rounds = &mut self.state.space.disks.entry(dir).or_default().rounds;
+                next =
+                    earliest([next, rounds.advance(cx, &mut self.state.space.peers, dir, usage)]);
             }
         }
 
         if is_active {
-            let blocked = self.space.disks.values().filter(|disk| disk.rounds.is_blocked());
+            let blocked = self.state.space.disks.values().filter(|disk| disk.rounds.is_blocked());
             cx.counters.retention_disk_blocked.set(blocked.count() as u64);
-            next = earliest([next, self.space.confirm_shortage(cx)]);
-            self.space.report(cx, network);
+            next = earliest([next, self.state.space.confirm_shortage(cx)]);
+            self.state.space.report(cx, network);
         }
-        self.deadlines.reset(&mut self.space.check_at, next, Timer::Space);
+        self.state.deadlines.reset(&mut self.state.space.check_at, next, Timer::Space);
     }
 
     /// Handles an event of the channel on which this broker reports its disks.
@@ -211,7 +179,7 @@ impl Replicas {
     ) {
         match event {
             PeerEvent::NeedsRoute => network.dial_broker(cx, Channel::Disks(broker), broker),
-            PeerEvent::Ready | PeerEvent::Response(..) => self.space.report(cx, network),
+            PeerEvent::Ready | PeerEvent::Response(..) => self.state.space.report(cx, network),
             PeerEvent::Lost => {}
         }
     }
@@ -224,13 +192,13 @@ impl Replicas {
         completion: Completion<MessageBatch>,
     ) {
         let dir = token.seq as usize;
-        let rounds = &mut self.space.disks.entry(dir).or_default().rounds;
+        let rounds = &mut self.state.space.disks.entry(dir).or_default().rounds;
         rounds.history_file.on_completion(cx, dir, completion);
     }
 
     /// Updates the health of a disk's logs, and has them release space while there is little.
     fn follow_level(&mut self, cx: &mut Context, dir: usize, usage: DiskUsage) {
-        let disk = self.space.disks.entry(dir).or_default();
+        let disk = self.state.space.disks.entry(dir).or_default();
         let previous = std::mem::replace(&mut disk.level, usage.level);
         let is_low = usage.level != SpaceLevel::Ample;
         if previous == usage.level && (!is_low || cx.now.mono < disk.release_at) {
@@ -244,24 +212,24 @@ impl Replicas {
         }
 
         for slot in self.slots_on_disk(cx, dir) {
-            if self.partitions.set_at_headroom(cx, slot, is_full) {
-                self.reports.check_soon(cx, &mut self.deadlines);
+            if self.replicas.partitions_mut().set_at_headroom(cx, slot, is_full) {
+                self.replicas.report_soon(cx);
             }
 
-            let Some(partition) = self.partitions.at_mut(slot) else { continue };
+            let Some(partition) = self.replicas.partitions_mut().at_mut(slot) else { continue };
             if is_low && partition.is_open() {
-                if self.space.has_retention_begun {
+                if self.state.has_retention_begun {
                     partition.log.enforce_retention(cx.now, &mut cx.ops);
                 }
                 partition.log.free_deleted(cx.now, &mut cx.ops);
                 partition.log.free_preallocated(&mut cx.ops);
-                self.partitions.touch(slot);
+                self.replicas.partitions_mut().touch(slot);
             }
         }
     }
 
     fn slots_on_disk(&self, cx: &Context, dir: usize) -> Vec<u32> {
-        let slots = self.partitions.iter_slots();
+        let slots = self.replicas.partitions().iter_slots();
         slots
             .filter(|(_, partition)| partition.is_on_disk_of(cx, dir))
             .map(|(slot, _)| slot)
@@ -275,7 +243,7 @@ impl Replicas {
                 cx.send(ShardId(0), SpaceMessage::Survey(dir, survey));
             }
             SpaceMessage::Survey(dir, survey) => {
-                let rounds = &mut self.space.disks.entry(dir).or_default().rounds;
+                let rounds = &mut self.state.space.disks.entry(dir).or_default().rounds;
                 rounds.on_survey(&cx.disk_budgets[dir], *survey);
             }
             SpaceMessage::Evict(id, end) => self.evict(cx, id, end),
@@ -284,7 +252,7 @@ impl Replicas {
                     let owner = cx.owner_of(PartitionId::new(deletion.topic_id, deletion.index));
                     cx.send(owner, SpaceMessage::StartRequested(deletion));
                 }
-                if self.space.peers.on_report(cx, *report) {
+                if self.state.space.peers.on_report(cx, *report) {
                     self.check_space_soon(cx);
                 }
             }
@@ -294,7 +262,7 @@ impl Replicas {
 
     /// Returns a replica, unless it has been deleted or closed since the survey.
     fn touch_open(&mut self, id: PartitionId) -> Option<&mut Partition> {
-        self.partitions.touch_id(id).filter(|partition| partition.is_open())
+        self.replicas.partitions_mut().touch_id(id).filter(|partition| partition.is_open())
     }
 
     fn evict(&mut self, cx: &mut Context, id: PartitionId, end: Offset) {
@@ -306,7 +274,7 @@ impl Replicas {
 
         let bytes = partition.log.evict(cx.now, end, &mut cx.ops);
         cx.counters.retention_disk_deleted_bytes.add(bytes);
-        self.assign_to_tier(cx, id);
+        self.replicas.assign_to_tier(cx, id);
     }
 
     /// Moves the start to exactly the requested offset, because the follower's segments end elsewhere.
@@ -328,27 +296,6 @@ impl Replicas {
         if log.delete_records(cx.now, start, DeletionCause::RetentionDisk, &mut cx.ops).is_ok() {
             let bytes = earlier_bytes.saturating_sub(log.retained_bytes());
             cx.counters.retention_disk_deleted_bytes.add(bytes);
-        }
-    }
-
-    /// Counts a deletion by retention by disk. After any deletion, it has the groups that missed
-    /// records reported.
-    pub(super) fn report_eviction(
-        &mut self,
-        cx: &Context,
-        id: PartitionId,
-        deleted: DeletedRecords,
-    ) {
-        if deleted.cause == DeletionCause::RetentionDisk {
-            cx.counters.retention_disk_deletions.add(1);
-            cx.counters.retention_disk_deleted_records.add(deleted.to.0.abs_diff(deleted.from.0));
-        }
-
-        if self.partitions.get(id).is_some_and(|partition| partition.log.is_shortened()) {
-            self.reports.check_soon(cx, &mut self.deadlines);
-        }
-        if deleted.from < deleted.to {
-            self.events.push_back(ReplicaEvent::Evicted(id, deleted));
         }
     }
 }

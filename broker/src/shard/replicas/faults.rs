@@ -1,46 +1,20 @@
-//! Publishes which of this shard's replicas are faulty or moving, for `doctor` and the admin page.
-
-use std::sync::Arc;
+//! Lists the replicas that cannot do their work, for `doctor` and the admin page.
 
 use millrace_checks::Check;
-use millrace_net::messages::api_versions::DirMoveReport;
 
 use crate::metrics::findings::ReplicaFault;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
+use crate::shard::replicas::copies::Wait;
 use crate::shard::replicas::partitions::Availability;
-use crate::shard::replicas::space::Wait;
 
 impl Replicas {
-    /// Publishes the moves and the faults. If a reader holds the lock of a list right now, the next
-    /// call publishes that list.
-    pub(super) fn publish_status(&self, cx: &Context) {
-        let moves = self.moves.requested().filter_map(|id| self.describe_move(cx, id));
-        cx.counters.dir_moves.publish(Arc::new(moves.collect()));
-        cx.counters.replica_faults.publish(Arc::new(self.faults(cx)));
-    }
-
-    fn describe_move(&self, cx: &Context, id: PartitionId) -> Option<DirMoveReport> {
-        let log = self.moves.log_size(cx, &self.partitions, id).ok()?;
-        let future = log.future?;
-        Some(DirMoveReport {
-            topic_id: id.topic,
-            index: id.index,
-            source: cx.setup.log_dirs[log.log_dir].name.clone(),
-            destination: cx.setup.log_dirs[future.log_dir].name.clone(),
-            size: log.bytes as i64,
-            copied: future.bytes as i64,
-        })
-    }
-
     /// Lists the faults. The gauges spare a healthy shard a visit of its logs.
-    fn faults(&self, cx: &Context) -> Vec<ReplicaFault> {
+    pub(crate) fn faults(&self, cx: &Context) -> Vec<ReplicaFault> {
         let mut faults = Vec::new();
         let mut add = |check, id: PartitionId| {
             faults.push(ReplicaFault { check, topic: id.topic, index: id.index });
         };
-        self.scrubber.damaged().partitions().for_each(|id| add(Check::SegmentCorrupt, id));
-        self.compactions.uncleanable().for_each(|id| add(Check::CompactionFailed, id));
 
         if cx.counters.disk_full.get() > 0 || cx.counters.logs_failed.get() > 0 {
             for partition in self.partitions.iter() {

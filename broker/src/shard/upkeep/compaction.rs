@@ -29,10 +29,10 @@ use tracing::{debug, error, warn};
 use crate::config::setting;
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
-use crate::shard::replicas::compaction::checkpoints::CleanerKey;
-use crate::shard::replicas::compaction::pace::Pace;
-use crate::shard::replicas::partitions::Partitions;
-use crate::shard::replicas::{ReplicaMessage, Timer};
+use crate::shard::replicas::Partitions;
+use crate::shard::upkeep::compaction::checkpoints::CleanerKey;
+use crate::shard::upkeep::compaction::pace::Pace;
+use crate::shard::upkeep::{Timer, UpkeepMessage};
 
 /// A compaction step that takes longer than this is logged as stalled.
 const STALL_MS: u64 = 60_000;
@@ -79,8 +79,6 @@ pub(super) struct Compactions {
     /// The cached settings, with the offset of the image that they were read from.
     settings: Option<(i64, Settings)>,
     deadline: Option<Mono>,
-    /// Unhandled compaction events, by partition slot.
-    events: Vec<(u32, CompactionEvent)>,
     /// The logs whose compaction failed.
     uncleanable: BTreeSet<PartitionId>,
     /// The secret key of the hash function for record keys.
@@ -100,14 +98,6 @@ struct Settings {
 impl Compactions {
     pub(super) fn new(secret: (u64, u64)) -> Self {
         Self { secret, ..Self::default() }
-    }
-
-    pub(super) const fn has_events(&self) -> bool {
-        !self.events.is_empty()
-    }
-
-    pub(super) fn on_event(&mut self, slot: u32, event: CompactionEvent) {
-        self.events.push((slot, event));
     }
 
     /// Returns the partitions whose compaction has failed.
@@ -353,32 +343,30 @@ impl CompactionsMut<'_> {
         best.map(|(_, candidate)| candidate)
     }
 
-    /// Handles the events that logs emitted in this turn. Returns the logs whose compaction failed.
-    pub(super) fn handle_events(&mut self, cx: &mut Context) -> Vec<PartitionId> {
-        let mut failed = Vec::new();
-        for (slot, event) in std::mem::take(&mut self.state.events) {
-            match event {
-                CompactionEvent::Progress { bytes_read, bytes_written } => {
-                    self.on_progress(cx, slot, bytes_read, bytes_written);
-                }
-                CompactionEvent::Done(report) => self.on_compacted(cx, slot, report),
-                CompactionEvent::Cancelled => self.end_compaction(cx),
-                CompactionEvent::Postponed(error) => {
-                    let name = self.partitions.name(slot);
-                    warn!(
-                        target: target::CLEANER,
-                        partition = %name,
-                        "compaction is deferred: {error}"
-                    );
-                    self.end_compaction(cx);
-                }
-                CompactionEvent::Failed { reason, has_worker_died } => {
-                    self.on_compaction_failed(cx, slot, &reason, has_worker_died);
-                    failed.extend(self.partitions.at(slot).map(|partition| partition.id));
-                }
+    /// Handles an event of the log in `slot`. Returns its partition if the compaction has failed.
+    pub(super) fn on_event(
+        &mut self,
+        cx: &mut Context,
+        slot: u32,
+        event: CompactionEvent,
+    ) -> Option<PartitionId> {
+        match event {
+            CompactionEvent::Progress { bytes_read, bytes_written } => {
+                self.on_progress(cx, slot, bytes_read, bytes_written);
+            }
+            CompactionEvent::Done(report) => self.on_compacted(cx, slot, report),
+            CompactionEvent::Cancelled => self.end_compaction(cx),
+            CompactionEvent::Postponed(error) => {
+                let name = self.partitions.name(slot);
+                warn!(target: target::CLEANER, partition = %name, "compaction is deferred: {error}");
+                self.end_compaction(cx);
+            }
+            CompactionEvent::Failed { reason, has_worker_died } => {
+                self.on_compaction_failed(cx, slot, &reason, has_worker_died);
+                return self.partitions.at(slot).map(|partition| partition.id);
             }
         }
-        failed
+        None
     }
 
     /// Charges a finished step's bytes to the rate limit, and continues the compaction.
@@ -420,7 +408,7 @@ impl CompactionsMut<'_> {
             partition.log_compaction(&report);
             cx.send(
                 ShardId(0),
-                ReplicaMessage::Cleaned(CleanerKey::of(partition), report.cleaned_to),
+                UpkeepMessage::Cleaned(CleanerKey::of(partition), report.cleaned_to),
             );
             self.partitions.mark_changed();
         }

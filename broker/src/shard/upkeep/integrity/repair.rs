@@ -11,13 +11,13 @@ use millrace_replication::BrokerId;
 
 use crate::shard::context::Context;
 use crate::shard::network::{Channel, InFlightRequest, Network, PeerEvent};
-use crate::shard::replicas::integrity::scrub::ScrubberMut;
+use crate::shard::upkeep::integrity::scrub::ScrubberMut;
 
 /// The most bytes that one request fetches, unless a batch is larger.
 const FETCH_BYTES: i32 = 4 << 20;
 
 impl ScrubberMut<'_> {
-    pub(in crate::shard::replicas) fn on_peer_event(
+    pub(in crate::shard::upkeep) fn on_peer_event(
         &mut self,
         cx: &mut Context,
         network: &mut Network,
@@ -73,7 +73,7 @@ impl ScrubberMut<'_> {
     }
 }
 
-pub(in crate::shard::replicas) fn begin_repair_fetch(
+pub(in crate::shard::upkeep) fn begin_repair_fetch(
     cx: &Context,
     network: &mut Network,
     source: BrokerId,
@@ -81,7 +81,7 @@ pub(in crate::shard::replicas) fn begin_repair_fetch(
     network.open_channel(cx, Channel::Repair(source));
 }
 
-pub(in crate::shard::replicas) fn end_repair_fetch(
+pub(in crate::shard::upkeep) fn end_repair_fetch(
     cx: &mut Context,
     network: &mut Network,
     source: BrokerId,

@@ -53,7 +53,7 @@ impl Suspect {
 
 /// The logs of a shard that may have lost records, until the controller has recorded their ends.
 #[derive(Debug, Default)]
-pub(in crate::shard::replicas) struct SuspectedLosses {
+pub(super) struct SuspectedLosses {
     suspects: BTreeMap<PartitionId, Suspect>,
     is_reporting: bool,
     check_at: Option<Mono>,
@@ -63,13 +63,13 @@ impl SuspectedLosses {
     /// Whether the leader must not propose an ISR change yet. That would end the partition's recovering
     /// state, from which the next leader learns of the loss if this one fails.
     #[inline]
-    pub(in crate::shard::replicas) fn delays_isr_change(&self, now: Mono, id: PartitionId) -> bool {
+    pub(super) fn delays_isr_change(&self, now: Mono, id: PartitionId) -> bool {
         self.suspects.get(&id).is_some_and(|suspect| suspect.holds_appends(now))
     }
 
     /// Returns the queue in which a request must wait, if it would append to a suspected log.
     #[inline]
-    pub(in crate::shard::replicas) fn queue_for(
+    pub(super) fn queue_for(
         &mut self,
         now: Mono,
         id: PartitionId,
@@ -86,7 +86,7 @@ impl SuspectedLosses {
     }
 
     /// Holds a log's appends until the controller has recorded its end or another broker leads.
-    pub(in crate::shard::replicas) fn suspect(
+    pub(super) fn suspect(
         &mut self,
         cx: &Context,
         deadlines: &mut Deadlines<Timer>,
@@ -104,7 +104,7 @@ impl SuspectedLosses {
     ///
     /// The log is about to accept appends, because this broker has become its leader or its mirror
     /// was promoted.
-    pub(in crate::shard::replicas) fn check_new_leader(
+    pub(super) fn check_new_leader(
         &mut self,
         cx: &Context,
         deadlines: &mut Deadlines<Timer>,
@@ -128,7 +128,7 @@ impl SuspectedLosses {
 
     /// Has a loss recorded that a leader has noticed only after it reused the offsets from `end` on.
     /// Nothing is needed if a loss was recorded after `intact_ms`.
-    pub(in crate::shard::replicas) fn report_past_loss(
+    pub(super) fn report_past_loss(
         &mut self,
         cx: &Context,
         deadlines: &mut Deadlines<Timer>,
@@ -162,12 +162,7 @@ impl SuspectedLosses {
         self.check_at(cx, deadlines, cx.now.mono);
     }
 
-    pub(in crate::shard::replicas) fn check_at(
-        &mut self,
-        cx: &Context,
-        deadlines: &mut Deadlines<Timer>,
-        time: Mono,
-    ) {
+    pub(super) fn check_at(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>, time: Mono) {
         if cx.is_serving() && !self.suspects.is_empty() {
             deadlines.reset(&mut self.check_at, Some(time), Timer::Losses);
         }
@@ -249,7 +244,7 @@ impl SuspectedLosses {
 }
 
 /// Whether a log that startup has opened may be shorter than it was when it was last served.
-pub(in crate::shard::replicas) fn may_be_shortened(
+pub(super) fn may_be_shortened(
     cx: &Context,
     log: &Log,
     opening: &Opening,
@@ -267,7 +262,7 @@ pub(in crate::shard::replicas) fn may_be_shortened(
 }
 
 impl Replicas {
-    pub(in crate::shard::replicas) fn on_losses_due(&mut self, cx: &mut Context) {
+    pub(super) fn on_losses_due(&mut self, cx: &mut Context) {
         for (id, held) in self.losses.on_timer(cx, &self.partitions) {
             self.release_appends(cx, id, held);
         }

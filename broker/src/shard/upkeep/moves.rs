@@ -9,10 +9,10 @@ mod held;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::Arc;
 
 use millrace_engine::Offset;
 use millrace_io::deadlines::Deadlines;
+use millrace_io::ticket::Ticket;
 use millrace_io::{Completion, Mono, Op, ShardId, Token};
 use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
@@ -21,18 +21,17 @@ use tracing::{error, info, warn};
 use crate::logging::target;
 use crate::shard::context::move_id::{FUTURE, MoveId, suffixed_name};
 use crate::shard::context::{
-    Context, FutureLog, LOG_OWNER_BASE, LogSize, MessageBatch, PartitionId, Phase, StartupState,
-    TokenOwner, TopicPartition,
+    Context, FutureLog, LOG_OWNER_BASE, LogSize, MessageBatch, OwnerResponse, PartitionId, Phase,
+    StartupState, TokenOwner, TopicPartition,
 };
-use crate::shard::replicas::compaction::checkpoints::CleanerKey;
-use crate::shard::replicas::compression::sizes::{scale, stored_bytes};
-use crate::shard::replicas::moves::active::{Active, End, Progress};
-use crate::shard::replicas::partitions::Partitions;
-use crate::shard::replicas::{ReplicaMessage, ReplicaNotice, Replicas, Timer};
+use crate::shard::replicas::Partitions;
+use crate::shard::replicas::sizes::{scale, stored_bytes};
+use crate::shard::replicas::{ReplicaNotice, Replicas};
+use crate::shard::upkeep::compaction::checkpoints::CleanerKey;
+use crate::shard::upkeep::moves::active::{Active, End, Progress};
+use crate::shard::upkeep::{Timer, UpkeepMessage, UpkeepMut};
 
 const TOKEN: Token = TokenOwner::Move.token(0);
-/// The most log directories that are remembered for replicas that do not exist yet.
-const PREFERENCES_MAX: usize = 100_000;
 /// The longest time that a replaced directory is kept while the metadata still names its disk.
 const ASSIGNMENT_MS_MAX: u64 = 10_000;
 
@@ -81,23 +80,10 @@ pub(crate) struct Moves {
     chores: VecDeque<(Chore, usize, String)>,
     in_flight: Option<InFlight>,
     replaced: VecDeque<Replaced>,
-    /// The log directory that a partition has left, until the next checkpoints are written.
-    former_dirs: BTreeMap<PartitionId, usize>,
-    /// The log directories of replicas that do not exist yet. Every shard has all of them, because
-    /// the owner depends on the topic id.
-    preferences: BTreeMap<TopicPartition, usize>,
     deadline: Option<Mono>,
 }
 
 impl Moves {
-    pub(super) fn take_preference(&mut self, topic: &Arc<str>, index: i32) -> Option<usize> {
-        // This avoids copying the name for each partition that is opened.
-        if self.preferences.is_empty() {
-            return None;
-        }
-        self.preferences.remove(&TopicPartition::new(&**topic, index))
-    }
-
     /// Records that a log's segments were rewritten from `offset` on.
     pub(super) fn on_rewritten(&mut self, id: PartitionId, offset: Offset) {
         if let Some(active) = self.active.as_mut().filter(|active| active.id == id) {
@@ -120,7 +106,7 @@ impl Moves {
     }
 
     /// Takes over the interrupted moves and replaced directories that startup found for this shard.
-    pub(super) fn adopt(&mut self, cx: &Context, on_disk: &StartupState) {
+    pub(super) fn adopt(&mut self, cx: &Context, replicas: &mut Replicas, on_disk: &StartupState) {
         // Shard 0 takes the copies that belong to no known partition.
         let is_own = |id: Option<_>| id.map_or(ShardId(0), |id| cx.owner_of(id)) == cx.id;
         self.interrupted = on_disk.futures.iter().filter(|(id, ..)| is_own(*id)).cloned().collect();
@@ -129,7 +115,7 @@ impl Moves {
         for (id, dir, name) in on_disk.replaced.iter().filter(|(id, ..)| is_own(Some(*id))).cloned()
         {
             self.replaced.push_back(Replaced { id, dir, name, until });
-            self.former_dirs.insert(id, dir);
+            replicas.record_former_dir(id, dir);
         }
         self.has_work = true;
     }
@@ -172,7 +158,7 @@ impl Moves {
     pub(super) fn on_preferences(
         &mut self,
         cx: &mut Context,
-        partitions: &Partitions,
+        replicas: &mut Replicas,
         preferences: &[(TopicPartition, usize)],
     ) {
         for (partition, dir) in preferences {
@@ -181,13 +167,10 @@ impl Moves {
             if !metadata
                 .is_some_and(|metadata| metadata.replicas.contains(&BrokerId(cx.setup.node_id)))
             {
-                if self.preferences.len() >= PREFERENCES_MAX {
-                    self.preferences.pop_first();
-                }
-                self.preferences.insert(partition.clone(), *dir);
+                replicas.prefer_dir(partition.clone(), *dir);
             } else if let Ok(id) = cx.partition_id(topic, *index) {
                 // This fails on all shards but the owner.
-                let _ = self.request(cx, partitions, id, *dir);
+                let _ = self.request(cx, replicas.partitions(), id, *dir);
             }
         }
     }
@@ -224,12 +207,6 @@ impl Moves {
     /// Whether shutdown must wait before it closes the logs.
     pub(crate) fn is_moving(&self) -> bool {
         self.active.is_some() || !self.chores.is_empty()
-    }
-
-    /// Returns the log directory that a partition has just left. The next checkpoint there still has
-    /// the partition, because a crash between two checkpoint writes would otherwise leave it in none.
-    pub(crate) fn former_dir(&self, id: PartitionId) -> Option<usize> {
-        self.former_dirs.get(&id).copied()
     }
 
     /// Takes the next step and sets the timer. No operation may be in flight.
@@ -389,72 +366,90 @@ impl Moves {
         let until = cx.now.mono.plus_ms(ASSIGNMENT_MS_MAX);
         self.requested.remove(&id);
         self.replaced.push_back(Replaced { id, dir: from, name, until });
-        self.former_dirs.entry(id).or_insert(from);
     }
 }
 
-impl Replicas {
-    /// Records that the checkpoints of all log directories were encoded.
-    pub(crate) fn forget_former_dirs(&mut self) {
-        if !self.moves.former_dirs.is_empty() {
-            self.moves.former_dirs.clear();
-            self.partitions.mark_changed();
-        }
+impl UpkeepMut<'_> {
+    /// Responds with the size of a log, after starting its move if there is a destination.
+    pub(super) fn on_size_requested(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        ticket: Ticket,
+        destination: Option<usize>,
+    ) {
+        let moves = &mut self.state.moves;
+        let partitions = self.replicas.partitions();
+        let started = destination.map_or(Ok(()), |dir| moves.request(cx, partitions, id, dir));
+        let size = started.and_then(|()| moves.log_size(cx, partitions, id));
+        cx.respond(ticket, OwnerResponse::Size(size));
+    }
+
+    pub(crate) fn on_move_completion(
+        &mut self,
+        cx: &mut Context,
+        completion: Completion<MessageBatch>,
+    ) {
+        self.state.moves.on_completion(cx, self.replicas.partitions(), completion);
+        self.replicas.set_renaming(self.state.moves.is_switching_dirs());
     }
 
     /// Takes the next step, and returns true if there was one. This must be the last call of a
     /// turn, because it holds back the operations of a frozen log.
     #[inline]
     pub(crate) fn advance_moves(&mut self, cx: &mut Context) -> bool {
-        self.moves.has_work && self.advance_pending_moves(cx)
+        self.state.moves.has_work && self.advance_pending_moves(cx)
     }
 
     /// Takes the next step of the moves between log directories. Returns true if it made progress.
     #[cold]
     fn advance_pending_moves(&mut self, cx: &mut Context) -> bool {
-        if let Some(active) = &mut self.moves.active {
+        if let Some(active) = &mut self.state.moves.active {
             active.hold_ops(cx);
         }
 
         // The previous process's write-ahead logs exist for as long as logs are deferred.
-        let is_due =
-            (Phase::Serving..=Phase::Draining).contains(&cx.phase) && !self.has_deferred_logs();
-        if !is_due || self.moves.in_flight.is_some() {
+        let is_due = (Phase::Serving..=Phase::Draining).contains(&cx.phase)
+            && !self.replicas.has_deferred_logs();
+        if !is_due || self.state.moves.in_flight.is_some() {
             return false;
         }
 
-        if let Some(active) = self.moves.active.as_ref().filter(|active| !active.delays_clients())
+        if let Some(active) =
+            self.state.moves.active.as_ref().filter(|active| !active.delays_clients())
             && self.awaits_compression_mark(cx, active.id, active.future.dir)
         {
             return false;
         }
 
-        match self.moves.advance(cx, &mut self.partitions, &mut self.deadlines) {
-            Progress::Wait(_) => false,
-            Progress::Submitted | Progress::Continue => true,
-            Progress::End(end) => {
-                self.end_move(cx, end);
-                true
-            }
+        let partitions = self.replicas.partitions_mut();
+        let progress = self.state.moves.advance(cx, partitions, &mut self.state.deadlines);
+        let has_advanced = !matches!(progress, Progress::Wait(_));
+        if let Progress::End(end) = progress {
+            self.end_move(cx, end);
         }
+
+        self.replicas.set_renaming(self.state.moves.is_switching_dirs());
+        has_advanced
     }
 
     /// Ends the active move, applies its result, and starts a move that was requested meanwhile.
     fn end_move(&mut self, cx: &mut Context, end: End) {
-        let Some(mut active) = self.moves.active.take() else {
+        let Some(mut active) = self.state.moves.active.take() else {
             debug_assert!(false, "only an active move can end");
             return;
         };
         let id = active.id;
         let slot = active.owner - LOG_OWNER_BASE;
         let to = active.future.dir;
-        let name = self.partitions.name(slot);
-        self.moves.previous = Some(id);
+        let name = self.replicas.partitions().name(slot);
+        self.state.moves.previous = Some(id);
         active.release_ops(cx, &end);
-        self.partitions.touch(slot);
+        self.replicas.partitions_mut().touch(slot);
 
         // The partition may have been deleted, and its slot reused.
-        let Some(partition) = self.partitions.at_mut(slot).filter(|partition| partition.id == id)
+        let Some(partition) =
+            self.replicas.partitions_mut().at_mut(slot).filter(|partition| partition.id == id)
         else {
             return;
         };
@@ -463,12 +458,12 @@ impl Replicas {
             End::Interrupted => {}
             End::Failed(reason) => {
                 report_failure(cx, &name, to, &reason);
-                self.moves.cancel(id);
+                self.state.moves.cancel(id);
             }
             End::Undecided(reason) => {
                 // Only the next startup can tell which directory is the valid one.
                 partition.log.fail(reason);
-                self.moves.requested.remove(&id);
+                self.state.moves.requested.remove(&id);
                 return cx.counters.log_dir_moves_failed.add(1);
             }
             End::Moved => {
@@ -483,35 +478,33 @@ impl Replicas {
                 }
                 let paused_ms = cx.now.mono.since(active.since) / 1_000_000;
                 info!(target: target::STORAGE, partition = name, paused_ms, "moved to {}", destination.name);
-                self.moves.on_moved(cx, id, from, active.replaced_name);
+                self.state.moves.on_moved(cx, id, from, active.replaced_name);
+                self.replicas.on_relocated(id, from);
                 self.on_relocated(cx, id);
             }
         }
 
         if let Some(dir) = active.next_dir {
-            let _ = self.moves.request(cx, &self.partitions, id, dir);
+            let _ = self.state.moves.request(cx, self.replicas.partitions(), id, dir);
         }
     }
 
     /// Updates everything that knows a partition by its log directory.
     fn on_relocated(&mut self, cx: &mut Context, id: PartitionId) {
-        self.partitions.mark_changed();
-        self.partitions.mark_offsets_changed();
-        self.scrubber.on_relocated(id);
+        self.state.scrubber.on_relocated(id);
 
-        let Some(partition) = self.partitions.get(id) else { return };
-        self.wals.track_log(partition);
+        let Some(partition) = self.replicas.partitions().get(id) else { return };
         let dir = partition.log_dir;
         let cleaned = partition.log.compacted_offset();
 
         if cleaned > Offset(0) {
             let key = CleanerKey::of(partition);
-            cx.send(ShardId(0), ReplicaMessage::Cleaned(key, cleaned));
+            cx.send(ShardId(0), UpkeepMessage::Cleaned(key, cleaned));
         }
         match cx.directory_ids[dir] {
             Some(directory) => cx.send(ShardId(0), ReplicaNotice::DirectoryChosen(id, directory)),
             // The destination has gone offline during the move.
-            None => self.refuse_log_dir(cx, dir),
+            None => self.replicas.refuse_log_dir(cx, dir),
         }
     }
 }

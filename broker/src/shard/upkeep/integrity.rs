@@ -1,4 +1,4 @@
-//! Finds the records that a shard's logs have lost, and restores them or has the loss recorded.
+//! Finds the records that a shard's logs have lost, and restores them.
 //!
 //! | Module | Job |
 //! | --- | --- |
@@ -7,10 +7,8 @@
 //! | `damage` | Lists the damaged segments, with the remedy for each |
 //! | `repair` | Fetches the batches of a repair from another replica |
 //! | `rebuild` | Copies a replica again if no repair helps |
-//! | `losses` | Reports a leader's log that may have lost its end |
 
 pub(super) mod damage;
-pub(super) mod losses;
 mod progress;
 pub(super) mod rebuild;
 mod repair;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use millrace_engine::LogTotals;
+use millrace_engine::{Log, LogTotals};
 use millrace_wire::Uuid;
 
 use super::policy;
 use crate::shard::context::{Context, PartitionId};
-use crate::shard::replicas::compression::sizes;
-use crate::shard::replicas::{Partition, Replicas};
+use crate::shard::replicas::Partition;
+use crate::shard::replicas::sizes;
+use crate::shard::upkeep::UpkeepMut;
 
 /// A log without a write for this many milliseconds loses its preallocation before any loses records.
 const QUIET_MS: i64 = 1_000;
@@ -48,39 +49,41 @@ impl Survey {
     }
 }
 
-impl Partition {
-    /// Returns the most that compression or compaction has yet to save. Other replicas may have saved it.
-    fn reducible_bytes(&self) -> u64 {
-        let log = &self.log;
-        if log.spec().config.cleanup_compact {
-            log.sealed_bytes_from(log.first_dirty_offset())
-        } else {
-            self.backlog_bytes()
-        }
+/// Returns the most that compaction, or the compression of its backlog, has yet to save in a log.
+/// Other replicas may have saved it.
+fn reducible_bytes(log: &Log, backlog_bytes: u64) -> u64 {
+    if log.spec().config.cleanup_compact {
+        log.sealed_bytes_from(log.first_dirty_offset())
+    } else {
+        backlog_bytes
     }
 }
 
-impl Replicas {
+impl UpkeepMut<'_> {
     /// Lists enough segments for any one log to free `bytes`, and releases the space without records.
     pub(super) fn survey(&mut self, cx: &mut Context, dir: usize, bytes: u64) -> Survey {
-        let deleted =
-            self.partitions.being_deleted().filter(|partition| partition.is_on_disk_of(cx, dir));
+        let deleted = self
+            .replicas
+            .partitions()
+            .being_deleted()
+            .filter(|partition| partition.is_on_disk_of(cx, dir));
         let mut survey = Survey {
             freeing_bytes: deleted.map(|partition| partition.log.size_bytes()).sum(),
-            is_partial: self.has_deferred_logs(),
+            is_partial: self.replicas.has_deferred_logs(),
             ..Survey::default()
         };
 
         for slot in self.slots_on_disk(cx, dir) {
-            let Some(partition) = self.partitions.at_mut(slot) else { continue };
+            let Some(partition) = self.replicas.partitions_mut().at_mut(slot) else { continue };
             if !partition.is_open() {
                 survey.is_partial |= !partition.has_failed();
                 continue;
             }
 
             let retained = sizes::retained_bytes(cx, &partition.log);
+            let backlog_bytes = self.state.compressor.backlog_bytes(partition);
             if partition.has_been_in_sync(cx) {
-                survey.extra_bytes += partition.reducible_bytes().min(retained);
+                survey.extra_bytes += reducible_bytes(&partition.log, backlog_bytes).min(retained);
                 if partition.log.allows_deletion_for_space() {
                     survey.topics.insert(partition.id.topic);
                 }
@@ -88,7 +91,8 @@ impl Replicas {
                 survey.extra_bytes += retained;
                 survey.arriving.insert(partition.id);
             }
-            survey.saving_bytes += partition.imminent_saving();
+            // Text usually shrinks to less than a quarter.
+            survey.saving_bytes += backlog_bytes / 4 * 3;
 
             let Partition { id, log, .. } = partition;
             let config = &log.spec().config;
@@ -109,7 +113,7 @@ impl Replicas {
             survey.logs.push((*id, segments));
 
             if log.free_deleted(cx.now, &mut cx.ops) {
-                self.partitions.touch(slot);
+                self.replicas.partitions_mut().touch(slot);
             }
         }
         survey

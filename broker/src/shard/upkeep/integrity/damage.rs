@@ -18,19 +18,13 @@ const BRIEF_REPAIR_MS: u64 = 5_000;
 /// A replica is rebuilt after fetched batches fail to fit its segment this many times in a row.
 /// A single failure may be transient.
 const MISFITS_MAX: u32 = 2;
-/// A reader that is sent the same batches this many times in a row cannot use them.
-pub(in crate::shard::replicas) const STUCK_READS: u32 = 4;
-/// Readers that keep up with a partition ask for the same offset for less than this, ms.
-const STUCK_MS: u64 = 2_000;
-/// Repeated reads have a partition verified at most this often, ms.
-const SUSPICION_INTERVAL_MS: u64 = 600_000;
 
 /// A segment, by partition and base offset.
-pub(in crate::shard::replicas) type SegmentKey = (PartitionId, Offset);
+pub(in crate::shard::upkeep) type SegmentKey = (PartitionId, Offset);
 
 /// How damage can be repaired. The greatest value among a replica's segments applies to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::shard::replicas) enum Remedy {
+pub(in crate::shard::upkeep) enum Remedy {
     /// A repair in place has just begun.
     Pending,
     /// Another replica has the records, and a repair in place is taking long.
@@ -43,7 +37,7 @@ pub(in crate::shard::replicas) enum Remedy {
 
 /// The result of asking the other replicas for damaged records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::shard::replicas) enum Attempt {
+pub(in crate::shard::upkeep) enum Attempt {
     Fit,
     Misfit,
     NoSource,
@@ -61,35 +55,35 @@ struct DamagedSegment {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::shard::replicas) struct DamagedSegments(BTreeMap<SegmentKey, DamagedSegment>);
+pub(in crate::shard::upkeep) struct DamagedSegments(BTreeMap<SegmentKey, DamagedSegment>);
 
 impl DamagedSegments {
-    pub(in crate::shard::replicas) fn count(&self) -> u64 {
+    pub(in crate::shard::upkeep) fn count(&self) -> u64 {
         self.0.len() as u64
     }
 
-    pub(in crate::shard::replicas) fn contains(&self, key: SegmentKey) -> bool {
+    pub(in crate::shard::upkeep) fn contains(&self, key: SegmentKey) -> bool {
         self.0.contains_key(&key)
     }
 
     /// Records damage at the scrub's position.
-    pub(in crate::shard::replicas) fn insert(&mut self, now: Mono, key: SegmentKey, scrub: Scrub) {
+    pub(in crate::shard::upkeep) fn insert(&mut self, now: Mono, key: SegmentKey, scrub: Scrub) {
         let retry_at = now.plus_ms(RETRY_MS);
         let new = DamagedSegment { scrub, found_at: now, retry_at, last_attempt: None, repeats: 0 };
         self.0.entry(key).or_insert(new).scrub = scrub;
     }
 
     /// Returns true if the segment was damaged.
-    pub(in crate::shard::replicas) fn remove(&mut self, key: SegmentKey) -> bool {
+    pub(in crate::shard::upkeep) fn remove(&mut self, key: SegmentKey) -> bool {
         self.0.remove(&key).is_some()
     }
 
-    pub(in crate::shard::replicas) fn remove_partition(&mut self, id: PartitionId) {
+    pub(in crate::shard::upkeep) fn remove_partition(&mut self, id: PartitionId) {
         self.0.retain(|(partition, _), _| *partition != id);
     }
 
     /// Records the result of a repair attempt. The backoff grows while the result stays the same.
-    pub(in crate::shard::replicas) fn on_attempt(
+    pub(in crate::shard::upkeep) fn on_attempt(
         &mut self,
         now: Mono,
         key: SegmentKey,
@@ -105,7 +99,7 @@ impl DamagedSegments {
     }
 
     /// Ends the backoff of a replica's segments that had no source. Returns true if there are any.
-    pub(in crate::shard::replicas) fn retry_unavailable(
+    pub(in crate::shard::upkeep) fn retry_unavailable(
         &mut self,
         now: Mono,
         id: PartitionId,
@@ -121,15 +115,12 @@ impl DamagedSegments {
         has_any
     }
 
-    pub(in crate::shard::replicas) fn next_retry(&self) -> Option<Mono> {
+    pub(in crate::shard::upkeep) fn next_retry(&self) -> Option<Mono> {
         self.0.values().map(|segment| segment.retry_at).min()
     }
 
     /// Returns a segment whose retry is due, and postpones the next one.
-    pub(in crate::shard::replicas) fn take_due(
-        &mut self,
-        now: Mono,
-    ) -> Option<(PartitionId, Scrub)> {
+    pub(in crate::shard::upkeep) fn take_due(&mut self, now: Mono) -> Option<(PartitionId, Scrub)> {
         let due = self.0.iter_mut().filter(|(_, segment)| segment.retry_at <= now);
         let ((id, _), segment) = due.min_by_key(|(_, segment)| segment.retry_at)?;
         segment.retry_at = now.plus_ms(RETRY_MS);
@@ -137,12 +128,12 @@ impl DamagedSegments {
     }
 
     /// Returns the partition of each segment.
-    pub(in crate::shard::replicas) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+    pub(in crate::shard::upkeep) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         self.0.keys().map(|(id, _)| *id)
     }
 
     /// Returns `None` if the replica has no known damage.
-    pub(in crate::shard::replicas) fn remedy(&self, now: Mono, id: PartitionId) -> Option<Remedy> {
+    pub(in crate::shard::upkeep) fn remedy(&self, now: Mono, id: PartitionId) -> Option<Remedy> {
         let segments = self.0.range((id, Offset(0))..=(id, Offset(i64::MAX)));
         let remedies = segments.map(|(_, segment)| match segment.last_attempt {
             Some(Attempt::NoSource) => Remedy::Unavailable,
@@ -151,38 +142,5 @@ impl DamagedSegments {
             Some(_) | None => Remedy::Pending,
         });
         remedies.max()
-    }
-}
-
-/// Detects a reader that repeats the same offset. The broker never sees the bytes that it sends
-/// from a file, so this is its only sign of a CRC mismatch or of a file that was shortened.
-#[derive(Debug, Default)]
-pub(in crate::shard::replicas) struct RepeatedRead {
-    offset: Offset,
-    count: u32,
-    /// Repetitions before this time are not suspicious.
-    quiet_until: Mono,
-}
-
-impl RepeatedRead {
-    /// Records a read that returned batches. Returns true if their segment should be verified.
-    #[inline]
-    pub(in crate::shard::replicas) fn is_stuck_at(&mut self, now: Mono, offset: Offset) -> bool {
-        if self.offset != offset {
-            self.offset = offset;
-            self.count = 0;
-            return false;
-        }
-
-        // A reader is stuck once it has repeated the offset both often enough and long enough.
-        if self.count == 0 {
-            self.quiet_until = self.quiet_until.max(now.plus_ms(STUCK_MS));
-        }
-        self.count = self.count.saturating_add(1);
-        let is_stuck = self.count >= STUCK_READS && now >= self.quiet_until;
-        if is_stuck {
-            self.quiet_until = now.plus_ms(SUSPICION_INTERVAL_MS);
-        }
-        is_stuck
     }
 }

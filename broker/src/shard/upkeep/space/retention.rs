@@ -18,11 +18,12 @@ use super::decision::{Evidence, moves_start};
 use super::history::{FILE_NAME, HistoryFile};
 use super::peers::{Peers, REPORT_MS, VALID_MS};
 use super::policy::{self, Choice};
-use super::room::{Limiter, OwnLimit, Room, Shortages};
+use super::room::{Limiter, Shortages};
 use super::survey::Survey;
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
-use crate::shard::replicas::compression::sizes::scale;
+use crate::shard::replicas::sizes::scale;
+use crate::shared::limits::{OwnLimit, Room};
 
 /// The pause between two rounds, in milliseconds. It grows with the segments that a round lists.
 const PAUSE_MS: u64 = 20;

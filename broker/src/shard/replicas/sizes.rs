@@ -76,3 +76,8 @@ pub(crate) fn sample_usage(cx: &Context, log: &Log, bytes: u64) -> Vec<SegmentUs
     }
     sample
 }
+
+/// Returns the disk space that a log's compressed segments save.
+pub(crate) fn saved_bytes(cx: &Context, log: &Log) -> u64 {
+    cx.segment_files.catalog().sizes(&log.spec().dir).saved()
+}

@@ -7,15 +7,14 @@ use millrace_engine::{Log, Offset};
 use millrace_io::Mono;
 use millrace_replication::BrokerId;
 
-use super::sizes::as_compressed;
 use crate::shard::context::Context;
-use crate::shard::replicas::Partition;
+use crate::shard::replicas::{Compression, Partition};
 
 /// A replica that catches up pauses while this many closed segments wait for their compression.
 const CATCH_UP_SEGMENTS_MAX: usize = 2;
 
 #[derive(Debug, Default)]
-pub(crate) struct Uncompressed {
+pub(super) struct Uncompressed {
     pub(super) lag_ms: u64,
     /// The segments below this offset are compressed, incompressible or postponed.
     next: Offset,
@@ -87,108 +86,92 @@ impl Uncompressed {
     pub(super) fn on_truncated(&mut self, end: Offset) {
         self.next = self.next.min(Offset(end.0 - 1).max(Offset(0)));
     }
-}
 
-impl Partition {
     /// Returns the segment to compress now, with the time of its last write.
-    pub(super) fn due_segment(&mut self, cx: &Context) -> Option<(SegmentExtent, i64)> {
-        if !self.is_open() {
+    pub(super) fn due_segment(
+        &mut self,
+        cx: &Context,
+        partition: &Partition,
+    ) -> Option<(SegmentExtent, i64)> {
+        if !partition.is_open() {
             return None;
         }
-        let is_urgent = self.is_compression_urgent(cx);
-        let Self { log, uncompressed: Some(state), .. } = self else { return None };
+        let is_urgent = self.is_urgent(cx, partition);
+        let log = &partition.log;
         let is_compressed = |base| cx.segment_files.catalog().contains(&log.spec().dir, base);
 
-        state.next = state.next.max(log.local_start_offset());
-        while let Some(extent) = log.extent_from(state.next)
+        self.next = self.next.max(log.local_start_offset());
+        while let Some(extent) = log.extent_from(self.next)
             && !extent.is_active
             && is_compressed(extent.base)
         {
-            state.next = extent.end;
+            self.next = extent.end;
         }
-        state.postponed.retain(|base, _| {
+        self.postponed.retain(|base, _| {
             let exists = log.extent_from(*base).is_some_and(|extent| extent.base == *base);
-            exists && *base < state.next && !is_compressed(*base)
+            exists && *base < self.next && !is_compressed(*base)
         });
 
-        let backward = state.next_backward(log, is_compressed);
-        let retries = state.postponed.iter().filter(|(_, until)| **until <= cx.now.mono);
-        backward.into_iter().chain(retries.map(|(base, _)| *base)).chain([state.next]).find_map(
+        let backward = self.next_backward(log, is_compressed);
+        let retries = self.postponed.iter().filter(|(_, until)| **until <= cx.now.mono);
+        backward.into_iter().chain(retries.map(|(base, _)| *base)).chain([self.next]).find_map(
             |offset| {
                 let extent = log.extent_from(offset)?;
                 let written_ms = log.settled_since_ms(extent)?;
                 // A time far in the future comes from a wrong clock, and must not hold up the log.
-                let is_old = cx.now.wall.0.abs_diff(written_ms) >= state.lag_ms;
+                let is_old = cx.now.wall.0.abs_diff(written_ms) >= self.lag_ms;
                 (is_old || is_urgent).then_some((extent, written_ms))
             },
         )
     }
 
-    pub(super) fn is_compression_paused(&self, now: Mono) -> bool {
-        self.uncompressed.as_ref().and_then(|state| state.failed_until) > Some(now)
+    pub(super) fn is_paused(&self, now: Mono) -> bool {
+        self.failed_until > Some(now)
     }
 
     /// Whether compression waits neither for the lag nor for idle time.
-    pub(super) fn is_compression_urgent(&self, cx: &Context) -> bool {
-        self.uncompressed.as_ref().is_some_and(|state| state.skips_lag)
-            || self.log.disk_usage().is_scarce()
-            || self.is_outside_isr(cx)
-    }
-
-    fn is_outside_isr(&self, cx: &Context) -> bool {
-        let own_id = BrokerId(cx.setup.node_id);
-        cx.partition_metadata(self.id).is_some_and(|metadata| !metadata.isr.contains(&own_id))
+    pub(super) fn is_urgent(&self, cx: &Context, partition: &Partition) -> bool {
+        self.skips_lag || partition.log.disk_usage().is_scarce() || is_outside_isr(cx, partition)
     }
 
     /// Returns the length of the closed segments that have not been tried yet.
-    pub(crate) fn backlog_bytes(&self) -> u64 {
-        self.uncompressed.as_ref().map_or(0, |state| self.log.sealed_bytes_from(state.next))
+    pub(super) fn backlog_bytes(&self, log: &Log) -> u64 {
+        log.sealed_bytes_from(self.next)
     }
 
     /// Returns that length if even the oldest of those segments is within its lag.
-    pub(super) fn lagging_bytes(&self, cx: &Context) -> u64 {
-        let lag_ms = self.uncompressed.as_ref().map_or(0, |state| state.lag_ms);
+    pub(super) fn lagging_bytes(&self, cx: &Context, log: &Log) -> u64 {
         let written_ms =
-            self.waiting_segments().next().and_then(|oldest| self.log.settled_since_ms(oldest));
-        let is_recent = written_ms.is_some_and(|ms| cx.now.wall.0.abs_diff(ms) < lag_ms);
-        if is_recent { self.backlog_bytes() } else { 0 }
+            self.waiting_segments(log).next().and_then(|oldest| log.settled_since_ms(oldest));
+        let is_recent = written_ms.is_some_and(|ms| cx.now.wall.0.abs_diff(ms) < self.lag_ms);
+        if is_recent { self.backlog_bytes(log) } else { 0 }
     }
 
     /// Returns the untried segments that wait for nothing but the compressor.
-    fn waiting_segments(&self) -> impl Iterator<Item = SegmentExtent> {
-        let working = self.uncompressed.as_ref().filter(|state| state.failed_until.is_none());
-        let first = working.and_then(|state| self.log.extent_from(state.next));
-        std::iter::successors(first, |extent| self.log.extent_from(extent.end))
-            .take_while(|extent| self.log.settled_since_ms(*extent).is_some())
+    fn waiting_segments(&self, log: &Log) -> impl Iterator<Item = SegmentExtent> {
+        let first = if self.failed_until.is_none() { log.extent_from(self.next) } else { None };
+        std::iter::successors(first, |extent| log.extent_from(extent.end))
+            .take_while(|extent| log.settled_since_ms(*extent).is_some())
     }
 
-    /// Whether a replica that catches up must not fetch more, because the original bytes may not
-    /// fit its disk.
-    #[inline]
-    pub(crate) fn awaits_compression(&self, cx: &Context) -> bool {
-        self.uncompressed.is_some()
-            && self.is_outside_isr(cx)
-            && self.waiting_segments().nth(CATCH_UP_SEGMENTS_MAX - 1).is_some()
-            && self.is_backlog_too_large()
-    }
+    /// Records what a follower must know before it copies more.
+    pub(super) fn publish(&self, cx: &Context, partition: &mut Partition) {
+        let log = &partition.log;
+        let usage = log.disk_usage();
+        let is_too_large = usage.is_scarce() || self.backlog_bytes(log) > usage.free_bytes / 1024;
 
-    /// Whether the backlog matters to the disk, on which hundreds of replicas may be catching up.
-    fn is_backlog_too_large(&self) -> bool {
-        let usage = self.log.disk_usage();
-        usage.is_scarce() || self.backlog_bytes() > usage.free_bytes / 1024
+        partition.findings.awaits_compression = is_outside_isr(cx, partition)
+            && self.waiting_segments(log).nth(CATCH_UP_SEGMENTS_MAX - 1).is_some()
+            && is_too_large;
+        partition.findings.compression = if self.next <= log.local_start_offset() {
+            Compression::Untried
+        } else {
+            Compression::Tried
+        };
     }
+}
 
-    /// Returns the space that compression should soon free, by the usual ratio of text.
-    pub(crate) fn imminent_saving(&self) -> u64 {
-        self.backlog_bytes() / 4 * 3
-    }
-
-    /// Estimates the disk space for more of the log's bytes. It is 0 while that is unknown.
-    pub(crate) fn expected_stored_bytes(&self, cx: &Context, bytes: u64) -> u64 {
-        match &self.uncompressed {
-            Some(state) if state.next <= self.log.local_start_offset() => 0,
-            Some(_) => as_compressed(cx, &self.log, bytes),
-            None => bytes,
-        }
-    }
+fn is_outside_isr(cx: &Context, partition: &Partition) -> bool {
+    let own_id = BrokerId(cx.setup.node_id);
+    cx.partition_metadata(partition.id).is_some_and(|metadata| !metadata.isr.contains(&own_id))
 }

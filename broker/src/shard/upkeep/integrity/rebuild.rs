@@ -9,23 +9,21 @@
 //! directory is kept as `…-stray` until the new log has every committed offset of the old one.
 //! A disk admits a few rebuilds at a time, and only those that fit ([`RebuildPermit`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use millrace_engine::{LeaderEpoch, Log, Offset, Opening, RebuildPermit, RebuildRefusal};
+use millrace_engine::{LeaderEpoch, Offset, RebuildPermit, RebuildRefusal};
 use millrace_io::{Mono, ShardId};
 use millrace_replication::BrokerId;
-use millrace_replication::report::Condition;
 use tracing::{info, warn};
 
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
-use crate::shard::replicas::compaction::checkpoints::CleanerKey;
-use crate::shard::replicas::compression::sizes::stored_bytes;
-use crate::shard::replicas::integrity::damage::{DamagedSegments, Remedy};
-use crate::shard::replicas::leading::Role;
-use crate::shard::replicas::partitions::{Partition, Partitions};
-use crate::shard::replicas::{ReplicaMessage, Replicas};
+use crate::shard::replicas::sizes::stored_bytes;
+use crate::shard::replicas::{Integrity, Mismatch, Partition, Partitions};
+use crate::shard::upkeep::compaction::checkpoints::CleanerKey;
+use crate::shard::upkeep::integrity::damage::{DamagedSegments, Remedy};
+use crate::shard::upkeep::{UpkeepMessage, UpkeepMut};
 
 /// How long a replica stays outside the ISR before it is emptied, ms. The leader may still have
 /// proposed to add it after its last fetch.
@@ -91,17 +89,6 @@ impl Stage {
     }
 }
 
-/// How an undamaged follower differs from its leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::shard::replicas) enum Mismatch {
-    /// It may have missed tombstones or transaction markers.
-    BehindCompaction,
-    /// It starts later, although no retention applies.
-    MissingStart,
-    /// An earlier version has deleted its oldest records for lack of room.
-    Shortened,
-}
-
 /// The previous directory of a replica that is being copied again.
 #[derive(Debug)]
 struct OldCopy {
@@ -122,24 +109,21 @@ enum Disposal {
 
 /// The incomplete replicas of one shard.
 #[derive(Debug, Default)]
-pub(in crate::shard::replicas) struct Rebuilds {
+pub(in crate::shard::upkeep) struct Rebuilds {
     stages: BTreeMap<PartitionId, Stage>,
     old_copies: BTreeMap<PartitionId, OldCopy>,
     /// The replicas that are being copied again.
     permits: BTreeMap<PartitionId, RebuildPermit>,
     /// The replicas without space for a second copy, with the end of their wait if that lies ahead.
     without_space: BTreeMap<PartitionId, Option<Mono>>,
-    /// The logs that may have lost their first segments.
-    moved_starts: BTreeSet<PartitionId>,
 }
 
 impl Rebuilds {
-    pub(in crate::shard::replicas) fn forget(&mut self, id: PartitionId) {
+    pub(in crate::shard::upkeep) fn forget(&mut self, id: PartitionId) {
         self.stages.remove(&id);
         self.old_copies.remove(&id);
         self.permits.remove(&id);
         self.without_space.remove(&id);
-        self.moved_starts.remove(&id);
     }
 
     fn set_stage(&mut self, id: PartitionId, stage: Option<Stage>) {
@@ -156,49 +140,9 @@ impl Rebuilds {
         };
     }
 
-    /// Whether a follower must not fetch.
-    pub(in crate::shard::replicas) fn is_withdrawn(&self, id: PartitionId) -> bool {
-        matches!(self.stages.get(&id), Some(Stage::Outside { .. }))
-    }
-
-    /// Returns what the controller must know about a replica that counts as complete.
-    pub(in crate::shard::replicas) fn condition(&self, id: PartitionId) -> Option<Condition> {
-        self.stages.get(&id).map(|stage| match stage {
-            Stage::Damaged => Condition::Damaged,
-            Stage::Leaving | Stage::Outside { .. } => Condition::Incomplete,
-        })
-    }
-
-    /// Records a log that starts later than it was known to, although no retention applies. A crash may
-    /// leave no other trace of lost segments, but a directory from Apache Kafka looks the same.
-    pub(in crate::shard::replicas) fn check_start(
-        &mut self,
-        id: PartitionId,
-        log: &Log,
-        opening: &Opening,
-    ) {
-        let config = &log.spec().config;
-        let checkpointed = opening.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.log_start);
-        let has_moved = log.log_start_offset() > opening.log_start.max(Offset(checkpointed));
-        if has_moved && config.cleanup_compact && !config.cleanup_delete {
-            self.moved_starts.insert(id);
-        }
-    }
-
-    /// Whether a log that `check_start` has recorded starts after its leader's. The record is
-    /// removed, so this returns true at most once.
-    pub(in crate::shard::replicas) fn lacks_start(
-        &mut self,
-        id: PartitionId,
-        log: &Log,
-        leader_start: i64,
-    ) -> bool {
-        self.moved_starts.remove(&id) && (0..log.log_start_offset().0).contains(&leader_start)
-    }
-
     /// Records that the leader skipped offsets of a log that is not compacted.
     #[cold]
-    pub(in crate::shard::replicas) fn on_gap_copied(&mut self, id: PartitionId) {
+    pub(in crate::shard::upkeep) fn on_gap_copied(&mut self, id: PartitionId) {
         if let Some(old) = self.old_copies.get_mut(&id) {
             old.is_needed = true;
         }
@@ -324,50 +268,58 @@ fn is_copying(cx: &Context, partitions: &Partitions, id: PartitionId) -> bool {
         })
 }
 
-impl Replicas {
-    /// Stops a follower that differs from its leader, so that it leaves the ISR and is rebuilt.
-    #[cold]
-    pub(in crate::shard::replicas) fn on_mismatch(
+impl UpkeepMut<'_> {
+    /// Has a follower that differs from its leader leave the ISR, so that it can be rebuilt.
+    pub(in crate::shard::upkeep) fn on_mismatch(
         &mut self,
         cx: &Context,
         id: PartitionId,
         mismatch: Mismatch,
     ) {
         let stage = Stage::Outside { since: cx.now.mono, mismatch: Some(mismatch) };
-        self.rebuilds.set_stage(id, Some(stage));
-        self.reports.check_soon(cx, &mut self.deadlines);
+        if self.replicas.partitions().contains(id) {
+            self.set_stage(cx, id, Some(stage));
+            self.replicas.report_soon(cx);
+        }
+    }
+
+    fn set_stage(&mut self, cx: &Context, id: PartitionId, stage: Option<Stage>) {
+        let integrity = match stage {
+            None => Integrity::Intact,
+            Some(Stage::Damaged) => Integrity::Damaged,
+            Some(Stage::Leaving) => Integrity::Leaving,
+            Some(Stage::Outside { .. }) => Integrity::Withdrawn,
+        };
+        self.state.rebuilds.set_stage(id, stage);
+        self.replicas.set_integrity(cx, id, integrity);
     }
 
     /// Advances all incomplete replicas, as part of the periodic check.
-    pub(in crate::shard::replicas) fn check_rebuilds(&mut self, cx: &mut Context) {
-        for id in self.scrubber.damaged().partitions() {
-            self.rebuilds.stages.entry(id).or_insert(Stage::Damaged);
+    pub(in crate::shard::upkeep) fn check_rebuilds(&mut self, cx: &mut Context) {
+        for id in self.state.scrubber.damaged().partitions() {
+            self.state.rebuilds.stages.entry(id).or_insert(Stage::Damaged);
         }
 
-        self.rebuilds.permits.retain(|id, _| is_copying(cx, &self.partitions, *id));
-        for id in self.rebuilds.stages.keys().copied().collect::<Vec<_>>() {
+        self.state.rebuilds.permits.retain(|id, _| is_copying(cx, self.replicas.partitions(), *id));
+        for id in self.state.rebuilds.stages.keys().copied().collect::<Vec<_>>() {
             self.advance_rebuild_stage(cx, id);
             self.maybe_rebuild(cx, id);
         }
-        for id in self.rebuilds.old_copies.keys().copied().collect::<Vec<_>>() {
-            self.rebuilds.maybe_remove_old_copy(cx, &mut self.partitions, id);
+        for id in self.state.rebuilds.old_copies.keys().copied().collect::<Vec<_>>() {
+            self.state.rebuilds.maybe_remove_old_copy(cx, self.replicas.partitions_mut(), id);
         }
     }
 
     /// Follows a change of a partition's leader or ISR.
-    pub(in crate::shard::replicas) fn update_rebuild_stage(
-        &mut self,
-        cx: &Context,
-        id: PartitionId,
-    ) {
-        if self.rebuilds.permits.contains_key(&id) {
+    pub(in crate::shard::upkeep) fn update_rebuild_stage(&mut self, cx: &Context, id: PartitionId) {
+        if self.state.rebuilds.permits.contains_key(&id) {
             // The next rebuild may be waiting for this one.
-            self.reports.check_soon(cx, &mut self.deadlines);
+            self.replicas.report_soon(cx);
         }
         if let Some(Stage::Outside {
             mismatch: mismatch @ Some(Mismatch::BehindCompaction), ..
-        }) = self.rebuilds.stages.get_mut(&id)
-            && let Some(partition) = self.partitions.get(id)
+        }) = self.state.rebuilds.stages.get_mut(&id)
+            && let Some(partition) = self.replicas.partitions().get(id)
             && cx.partition_metadata(id).is_some_and(|metadata| {
                 metadata.leader_epoch != partition.log.spec().leader_epoch.0
             })
@@ -376,8 +328,10 @@ impl Replicas {
             *mismatch = None;
         }
 
-        let is_shortened = self.partitions.get(id).is_some_and(|found| found.log.is_shortened());
-        if is_shortened && !self.rebuilds.is_withdrawn(id) {
+        let is_shortened =
+            self.replicas.partitions().get(id).is_some_and(|found| found.log.is_shortened());
+        let is_outside = matches!(self.state.rebuilds.stages.get(&id), Some(Stage::Outside { .. }));
+        if is_shortened && !is_outside {
             self.on_mismatch(cx, id, Mismatch::Shortened);
         }
 
@@ -387,35 +341,29 @@ impl Replicas {
 
     /// Moves a replica to the stage that its damage and its partition's ISR call for.
     fn advance_rebuild_stage(&mut self, cx: &Context, id: PartitionId) {
-        let Some(&stage) = self.rebuilds.stages.get(&id) else { return };
-        let next = stage.next(cx, &self.partitions, self.scrubber.damaged(), id);
-        self.rebuilds.set_stage(id, next);
-
-        self.reports.request_full_check();
-        if next != Some(stage) {
-            self.followers.activate(id);
-        }
+        let Some(&stage) = self.state.rebuilds.stages.get(&id) else { return };
+        let next = stage.next(cx, self.replicas.partitions(), self.state.scrubber.damaged(), id);
+        self.set_stage(cx, id, next);
     }
 
     /// Starts a replica again with an empty log, once nothing relies on its records.
     fn maybe_rebuild(&mut self, cx: &mut Context, id: PartitionId) {
-        let Some(&Stage::Outside { since, mismatch }) = self.rebuilds.stages.get(&id) else {
+        let Some(&Stage::Outside { since, mismatch }) = self.state.rebuilds.stages.get(&id) else {
             return;
         };
-        let partition = self.partitions.get(id).expect("a removed replica has no stage");
-        let role = partition.replica.as_ref().map(|replica| &replica.role);
+        let partition = self.replicas.partitions().get(id).expect("a removed replica has no stage");
         let is_needed = mismatch.is_some()
-            || self.scrubber.damaged().remedy(cx.now.mono, id) == Some(Remedy::Rebuild);
-        let is_possible = matches!(role, Some(Role::Following { is_ahead: false, .. }))
+            || self.state.scrubber.damaged().remedy(cx.now.mono, id) == Some(Remedy::Rebuild);
+        let is_possible = partition.follows_complete_leader()
             && partition.is_open()
             && cx.now.mono >= since.plus_ms(OUTSIDE_MS)
             && !cx.is_stopping()
-            && !self.moves.is_switching_dirs();
+            && !self.state.moves.is_switching_dirs();
         if !is_needed || !is_possible {
             return;
         }
 
-        if let Some(disposal) = self.rebuilds.admit(cx, partition, mismatch) {
+        if let Some(disposal) = self.state.rebuilds.admit(cx, partition, mismatch) {
             self.rebuild(cx, id, mismatch, disposal);
         }
     }
@@ -427,23 +375,24 @@ impl Replicas {
         mismatch: Option<Mismatch>,
         disposal: Disposal,
     ) {
-        let partition = self.partitions.get(id).expect("the rebuild was just admitted");
+        let partition = self.replicas.partitions().get(id).expect("the rebuild was just admitted");
         let name = partition.name();
         let end = partition.log.high_watermark();
         let last_epoch = partition.log.epoch_of(end.plus(-1));
         // The new log must not inherit the old one's compaction progress.
         let cleaner_key = CleanerKey::of(partition);
-        cx.send(ShardId(0), ReplicaMessage::Cleaned(cleaner_key, Offset(0)));
+        cx.send(ShardId(0), UpkeepMessage::Cleaned(cleaner_key, Offset(0)));
 
         // These outlive the removal of the replica. An interrupted rebuild keeps only its first copy.
-        let permit = self.rebuilds.permits.remove(&id);
-        let mut old = self.rebuilds.old_copies.remove(&id);
+        let permit = self.state.rebuilds.permits.remove(&id);
+        let mut old = self.state.rebuilds.old_copies.remove(&id);
         if disposal == Disposal::Delete || old.is_some() && is_superseded(cx, partition, mismatch) {
-            self.delete_partition(cx, id);
+            self.replicas.delete_log(cx, id);
         } else {
-            let path = self.rename_partition_to_stray(cx, id).expect("the replica exists");
+            let path = self.replicas.rename_log_to_stray(cx, id).expect("the replica exists");
             old = Some(OldCopy { path, end, last_epoch, is_needed: false });
         }
+        self.forget(cx, id);
 
         let reason = match mismatch {
             Some(Mismatch::BehindCompaction) => "was behind for longer than delete.retention.ms",
@@ -461,7 +410,7 @@ impl Replicas {
             "this replica {reason}, so it is copied again from the leader; {fate}"
         );
         cx.counters.replica_rebuilds.add(1);
-        self.rebuilds.permits.extend(permit.map(|permit| (id, permit)));
-        self.rebuilds.old_copies.extend(old.map(|old| (id, old)));
+        self.state.rebuilds.permits.extend(permit.map(|permit| (id, permit)));
+        self.state.rebuilds.old_copies.extend(old.map(|old| (id, old)));
     }
 }

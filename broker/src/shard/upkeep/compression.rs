@@ -6,10 +6,7 @@
 //!
 //! [`millrace_blocks`] has the format and the I/O. This module decides what is compressed, and when.
 
-pub(super) mod sizes;
 mod uncompressed;
-
-pub(super) use uncompressed::Uncompressed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -24,9 +21,12 @@ use millrace_io::task::Tasks;
 use millrace_io::{Completion, IoErrorKind, Mono};
 use tracing::{debug, info, warn};
 
+use self::uncompressed::Uncompressed;
 use crate::logging::target;
 use crate::shard::context::{COMPRESSOR_OWNER, Context, MessageBatch, PartitionId};
-use crate::shard::replicas::{Partition, Replicas, Timer};
+use crate::shard::replicas::sizes::saved_bytes;
+use crate::shard::replicas::{Compression, Partition};
+use crate::shard::upkeep::{Timer, UpkeepMut};
 
 /// The intervals at which the partitions are checked, normally and while one is urgent.
 const CHECK_MS: u64 = 1_000;
@@ -65,6 +65,8 @@ enum Mark {
 pub(super) struct Compressor {
     /// The partitions that compress their segments, or have compressed ones.
     partitions: BTreeSet<PartitionId>,
+    /// The state of those that compress them.
+    uncompressed: BTreeMap<PartitionId, Uncompressed>,
     previous: Option<PartitionId>,
     active: Option<Active>,
     marks: BTreeMap<usize, Mark>,
@@ -82,6 +84,7 @@ impl Compressor {
     pub(super) fn new() -> Self {
         Self {
             partitions: BTreeSet::new(),
+            uncompressed: BTreeMap::new(),
             previous: None,
             active: None,
             marks: BTreeMap::new(),
@@ -90,6 +93,27 @@ impl Compressor {
             is_behind: false,
             deadline: None,
         }
+    }
+
+    /// Drops the state of a removed replica, whose successor may have segments that look the same.
+    pub(super) fn forget(&mut self, id: PartitionId) {
+        self.uncompressed.remove(&id);
+        self.cancel(id);
+    }
+
+    fn cancel(&self, id: PartitionId) {
+        if let Some(active) = self.active.as_ref().filter(|active| active.id == id) {
+            active.job.cancel();
+        }
+    }
+
+    /// Returns the length of a partition's closed segments that have not been tried yet.
+    pub(super) fn backlog_bytes(&self, partition: &Partition) -> u64 {
+        self.uncompressed.get(&partition.id).map_or(0, |state| state.backlog_bytes(&partition.log))
+    }
+
+    fn concerns(&self, cx: &Context, partition: &Partition) -> bool {
+        self.uncompressed.contains_key(&partition.id) || saved_bytes(cx, &partition.log) > 0
     }
 
     /// Returns whether a log directory may get compressed segments, and otherwise starts to mark it.
@@ -172,30 +196,36 @@ impl Compressor {
     }
 }
 
-impl Replicas {
+impl UpkeepMut<'_> {
     /// Applies the topic's settings to a partition.
     pub(super) fn configure_compression(&mut self, cx: &mut Context, id: PartitionId) {
-        let Some(partition) = self.partitions.get_mut(id) else { return };
+        let Some(partition) = self.replicas.partitions_mut().get_mut(id) else { return };
         let info = cx.topics.by_id(&cx.setup, &cx.image, id.topic);
 
-        match info.and_then(|info| info.compression_lag_ms) {
-            Some(lag_ms) => partition.uncompressed.get_or_insert_default().lag_ms = lag_ms,
-            None => partition.uncompressed = None,
+        let compressor = &mut self.state.compressor;
+        if let Some(lag_ms) = info.and_then(|info| info.compression_lag_ms) {
+            let state = compressor.uncompressed.entry(id).or_default();
+            state.lag_ms = lag_ms;
+            state.publish(cx, partition);
+        } else {
+            compressor.uncompressed.remove(&id);
+            partition.findings.compression = Compression::Off;
+            partition.findings.awaits_compression = false;
         }
-        if partition.uses_compression(cx) {
-            self.compressor.partitions.insert(id);
+
+        if compressor.concerns(cx, partition) {
+            self.state.compressor.partitions.insert(id);
             self.check_compression_within(cx, URGENT_CHECK_MS);
         }
     }
 
     /// Handles a log that has been opened or truncated, whose segments may only look the same.
     pub(super) fn restart_compression(&mut self, cx: &mut Context, id: PartitionId) {
-        if let Some(active) = self.compressor.active.as_ref().filter(|active| active.id == id) {
-            active.job.cancel();
-        }
-        if let Some(Partition { log, uncompressed: Some(state), .. }) = self.partitions.get_mut(id)
+        self.state.compressor.cancel(id);
+        if let Some(partition) = self.replicas.partitions().get(id)
+            && let Some(state) = self.state.compressor.uncompressed.get_mut(&id)
         {
-            state.on_truncated(log.log_end_offset());
+            state.on_truncated(partition.log.log_end_offset());
         }
         self.configure_compression(cx, id);
     }
@@ -208,76 +238,87 @@ impl Replicas {
         id: PartitionId,
         dir: usize,
     ) -> bool {
-        let has_compressed = self.partitions.get(id).is_some_and(|partition| {
-            partition.saved_bytes(cx) > 0 || cx.segment_files.is_changing(&partition.log.spec().dir)
+        let has_compressed = self.replicas.partitions().get(id).is_some_and(|partition| {
+            saved_bytes(cx, &partition.log) > 0
+                || cx.segment_files.is_changing(&partition.log.spec().dir)
         });
-        if !has_compressed || !cx.is_serving() || self.compressor.ensure_marked(cx, dir) {
+        if !has_compressed || !cx.is_serving() || self.state.compressor.ensure_marked(cx, dir) {
             return false;
         }
 
         self.run_compression(cx);
-        !matches!(self.compressor.marks.get(&dir), Some(Mark::Failed { .. }))
+        !matches!(self.state.compressor.marks.get(&dir), Some(Mark::Failed { .. }))
     }
 
     fn check_compression_within(&mut self, cx: &Context, ms: u64) {
         let deadline = cx.now.mono.plus_ms(ms);
-        if self.compressor.deadline.is_none_or(|current| deadline < current) {
-            self.deadlines.reset(&mut self.compressor.deadline, Some(deadline), Timer::Compression);
+        if self.state.compressor.deadline.is_none_or(|current| deadline < current) {
+            self.state.deadlines.reset(
+                &mut self.state.compressor.deadline,
+                Some(deadline),
+                Timer::Compression,
+            );
         }
     }
 
     pub(super) fn on_compression_due(&mut self, cx: &mut Context) {
-        self.compressor.deadline = None;
+        self.state.compressor.deadline = None;
         if cx.is_serving()
             && let Some((id, extent, written_ms)) = self.survey_compression(cx)
-            && self.compressor.active.is_none()
-            && let Some(partition) = self.partitions.get(id)
+            && self.state.compressor.active.is_none()
+            && let Some(partition) = self.replicas.partitions().get(id)
         {
-            self.compressor.start(cx, partition, extent, written_ms);
+            self.state.compressor.start(cx, partition, extent, written_ms);
         }
 
         self.run_compression(cx);
-        if !self.compressor.partitions.is_empty() && !cx.is_stopping() {
+        if !self.state.compressor.partitions.is_empty() && !cx.is_stopping() {
             self.check_compression_within(cx, CHECK_MS);
         }
     }
 
     /// Updates the metrics, and returns the next segment. Urgent partitions come first.
     fn survey_compression(&mut self, cx: &Context) -> Option<Candidate> {
-        let mut ids = std::mem::take(&mut self.compressor.partitions);
-        ids.retain(|id| self.partitions.get(*id).is_some_and(|found| found.uses_compression(cx)));
+        let mut ids = std::mem::take(&mut self.state.compressor.partitions);
+        ids.retain(|id| {
+            self.replicas
+                .partitions()
+                .get(*id)
+                .is_some_and(|found| self.state.compressor.concerns(cx, found))
+        });
 
-        self.limit_lagging_bytes(cx, &ids);
+        self.limit_lagging_bytes(cx);
 
         let mut candidates = Vec::new();
         let mut backlog_bytes = 0;
-        let mut saved_bytes = 0;
+        let mut saved_total = 0;
         let mut has_urgent = false;
+        let compressor = &mut self.state.compressor;
         for &id in &ids {
-            let partition = self.partitions.get_mut(id).expect("the partition was found above");
-            let saved = partition.saved_bytes(cx);
-            let is_urgent = partition.is_compression_urgent(cx);
-            saved_bytes += saved;
-            has_urgent |= is_urgent && partition.is_open();
+            let partitions = self.replicas.partitions_mut();
+            let partition = partitions.get_mut(id).expect("the partition was found above");
+            let saved = saved_bytes(cx, &partition.log);
+            saved_total += saved;
 
             // A move or the operator may have brought compressed segments into the directory.
-            let due = partition.due_segment(cx);
+            let state = compressor.uncompressed.get_mut(&id);
+            let due = state.and_then(|state| state.due_segment(cx, partition));
             let needs_mark = due.is_some() || saved > 0 && partition.is_open();
-            let is_marked = needs_mark && self.compressor.ensure_marked(cx, partition.log_dir);
+            let is_marked = needs_mark && compressor.ensure_marked(cx, partition.log_dir);
+
+            let Some(state) = compressor.uncompressed.get_mut(&id) else { continue };
+            let is_urgent = state.is_urgent(cx, partition);
+            has_urgent |= is_urgent && partition.is_open();
+            state.publish(cx, partition);
             let Some((extent, written_ms)) = due else { continue };
 
-            backlog_bytes += partition.backlog_bytes();
-            if self.scrubber.damaged().contains((id, extent.base))
-                && let Some(state) = &mut partition.uncompressed
-            {
+            backlog_bytes += state.backlog_bytes(&partition.log);
+            if self.state.scrubber.damaged().contains((id, extent.base)) {
                 state.postpone(extent, cx.now.mono.plus_ms(RETRY_MS));
-            } else if let Some(&Mark::Failed { until }) =
-                self.compressor.marks.get(&partition.log_dir)
-                && let Some(state) = &mut partition.uncompressed
-            {
+            } else if let Some(&Mark::Failed { until }) = compressor.marks.get(&partition.log_dir) {
                 state.on_failed(until);
-            } else if is_marked && !partition.is_compression_paused(cx.now.mono) {
-                let rank = (!is_urgent, Some(id) <= self.compressor.previous);
+            } else if is_marked && !state.is_paused(cx.now.mono) {
+                let rank = (!is_urgent, Some(id) <= compressor.previous);
                 candidates.push((rank, (id, extent, written_ms)));
             }
         }
@@ -286,27 +327,26 @@ impl Replicas {
             // The checks of many partitions must not take a noticeable part of the shard's time.
             self.check_compression_within(cx, URGENT_CHECK_MS.max(ids.len() as u64 / 4));
         }
-        self.compressor.partitions = ids;
-        self.compressor.record_backlog(cx, backlog_bytes);
-        cx.counters.segment_compression_saved_bytes.set(saved_bytes);
+        self.state.compressor.partitions = ids;
+        self.state.compressor.record_backlog(cx, backlog_bytes);
+        cx.counters.segment_compression_saved_bytes.set(saved_total);
         candidates.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, candidate)| candidate)
     }
 
     /// Suspends the lag on the disks that a flood would fill before it is over.
-    fn limit_lagging_bytes(&mut self, cx: &Context, ids: &BTreeSet<PartitionId>) {
+    fn limit_lagging_bytes(&mut self, cx: &Context) {
+        let partitions = self.replicas.partitions();
         let mut lagging = vec![0; cx.setup.log_dirs.len()];
-        for partition in ids.iter().filter_map(|id| self.partitions.get(*id)) {
-            lagging[partition.log_dir] += partition.lagging_bytes(cx);
+        for (id, state) in &self.state.compressor.uncompressed {
+            let Some(partition) = partitions.get(*id) else { continue };
+            lagging[partition.log_dir] += state.lagging_bytes(cx, &partition.log);
         }
 
-        for id in ids {
-            if let Some(Partition { log, log_dir, uncompressed: Some(state), .. }) =
-                self.partitions.get_mut(*id)
-            {
-                let usage = log.disk_usage();
-                let bytes_max = usage.free_bytes / LAGGING_PARTS / u64::from(cx.setup.shards);
-                state.skips_lag = usage.total_bytes > 0 && lagging[*log_dir] > bytes_max;
-            }
+        for (id, state) in &mut self.state.compressor.uncompressed {
+            let Some(partition) = partitions.get(*id) else { continue };
+            let usage = partition.log.disk_usage();
+            let bytes_max = usage.free_bytes / LAGGING_PARTS / u64::from(cx.setup.shards);
+            state.skips_lag = usage.total_bytes > 0 && lagging[partition.log_dir] > bytes_max;
         }
     }
 
@@ -315,20 +355,20 @@ impl Replicas {
         cx: &mut Context,
         completion: Completion<MessageBatch>,
     ) {
-        self.compressor.tasks.on_completion(completion);
+        self.state.compressor.tasks.on_completion(completion);
         self.run_compression(cx);
     }
 
     fn run_compression(&mut self, cx: &mut Context) {
         loop {
             self.supervise_compression(cx);
-            match self.compressor.tasks.run(cx.now, &mut cx.ops) {
+            match self.state.compressor.tasks.run(cx.now, &mut cx.ops) {
                 Some(Outcome::Marked(dir, result)) => {
-                    self.compressor.on_marked(cx, dir, result);
+                    self.state.compressor.on_marked(cx, dir, result);
                     self.check_compression_within(cx, 1);
                 }
                 Some(Outcome::Written(Ok(compressed))) => {
-                    let active = self.compressor.active.as_mut().expect("a job has a record");
+                    let active = self.state.compressor.active.as_mut().expect("a job has a record");
                     active.written = Some(compressed);
                 }
                 Some(Outcome::Written(Err(error))) => self.end_compression(cx, Err(error)),
@@ -339,17 +379,16 @@ impl Replicas {
 
     /// Cancels the job if its segment has changed, and otherwise puts its result in place.
     fn supervise_compression(&mut self, cx: &mut Context) {
-        let Some(Active { id, job, written }) = &mut self.compressor.active else { return };
+        let Some(Active { id, job, written }) = &mut self.state.compressor.active else { return };
 
-        let unchanged = self.partitions.get(*id).filter(|partition| {
-            partition.uncompressed.is_some()
-                && partition.log.spec().dir == job.dir()
+        let unchanged = self.replicas.partitions().get(*id).filter(|partition| {
+            partition.log.spec().dir == job.dir()
                 && partition.log.settled_since_ms(job.extent()).is_some()
-                && !self.scrubber.damaged().contains((*id, job.extent().base))
+                && !self.state.scrubber.damaged().contains((*id, job.extent().base))
         });
-        match unchanged {
-            Some(partition) if partition.is_open() && cx.is_serving() => {
-                job.set_urgent(self.compressor.is_behind || partition.is_compression_urgent(cx));
+        match unchanged.zip(self.state.compressor.uncompressed.get(id)) {
+            Some((partition, state)) if partition.is_open() && cx.is_serving() => {
+                job.set_urgent(self.state.compressor.is_behind || state.is_urgent(cx, partition));
             }
             Some(_) | None => job.cancel(),
         }
@@ -357,7 +396,7 @@ impl Replicas {
         let Some(compressed) = written.take() else { return };
         if job.is_cancelled() {
             let job = Arc::clone(job);
-            self.compressor.tasks.spawn(async move |io| {
+            self.state.compressor.tasks.spawn(async move |io| {
                 job.discard(&io).await;
                 Outcome::Written(Err(CompressError::Cancelled))
             });
@@ -368,17 +407,20 @@ impl Replicas {
     }
 
     fn end_compression(&mut self, cx: &Context, result: Result<(), CompressError>) {
-        let Active { id, job, .. } = self.compressor.active.take().expect("a job has a record");
+        let Active { id, job, .. } =
+            self.state.compressor.active.take().expect("a job has a record");
         self.check_compression_within(cx, 1);
-        self.tallied.mark_outdated();
+        self.replicas.mark_sizes_outdated();
         cx.counters.segment_compressions.add(result.is_ok().into());
 
-        let partition = self.partitions.get_mut(id);
+        let partition = self.replicas.partitions_mut().get_mut(id);
         let Some(partition) = partition.filter(|partition| partition.is_open()) else { return };
         let name = partition.name();
         let extent = job.extent();
         let file = log_name(extent.base);
-        let (Some(state), false) = (&mut partition.uncompressed, job.is_cancelled()) else {
+        let (Some(state), false) =
+            (self.state.compressor.uncompressed.get_mut(&id), job.is_cancelled())
+        else {
             return;
         };
 
@@ -422,15 +464,16 @@ impl Replicas {
         match event {
             Event::Replaced(result) => self.end_compression(cx, result.map_err(CompressError::Io)),
             Event::Restored { dir, base } => {
-                self.tallied.mark_outdated();
+                self.replicas.mark_sizes_outdated();
                 let Some(partition) = self.touch_directory(&dir) else { return };
+                let id = partition.id;
                 info!(
                     target: target::STORAGE,
                     partition = partition.name(),
                     "segment {} is no longer compressed, because it is being changed",
                     log_name(base)
                 );
-                if let Some(state) = &mut partition.uncompressed {
+                if let Some(state) = self.state.compressor.uncompressed.get_mut(&id) {
                     state.on_restored(base, cx.now.mono.plus_ms(RETRY_MS));
                 }
             }
@@ -450,18 +493,8 @@ impl Replicas {
     }
 
     fn touch_directory(&mut self, dir: &Path) -> Option<&mut Partition> {
-        let id = self.partitions.iter().find(|partition| partition.log.spec().dir == dir)?.id;
-        self.partitions.touch_id(id)
-    }
-}
-
-impl Partition {
-    /// Returns the disk space that the compressed segments save.
-    pub(super) fn saved_bytes(&self, cx: &Context) -> u64 {
-        cx.segment_files.catalog().sizes(&self.log.spec().dir).saved()
-    }
-
-    fn uses_compression(&self, cx: &Context) -> bool {
-        self.uncompressed.is_some() || self.saved_bytes(cx) > 0
+        let id =
+            self.replicas.partitions().iter().find(|partition| partition.log.spec().dir == dir)?.id;
+        self.replicas.partitions_mut().touch_id(id)
     }
 }

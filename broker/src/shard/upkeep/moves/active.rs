@@ -19,8 +19,8 @@ use super::{Future, TOKEN};
 use crate::shard::context::move_id::{DELETE, suffixed_name};
 use crate::shard::context::{Context, MessageBatch, PartitionId};
 use crate::shard::replicas::Partition;
-use crate::shard::replicas::compression::sizes::stored_bytes;
-use crate::shard::replicas::space::room_for_moves;
+use crate::shard::replicas::copies::room_for_moves;
+use crate::shard::replicas::sizes::stored_bytes;
 
 /// The size of one read and write.
 const PIECE_BYTES: u32 = 1 << 20;

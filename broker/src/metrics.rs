@@ -16,6 +16,7 @@ pub(crate) mod host;
 pub mod latency;
 pub(crate) mod load;
 pub mod mirrors;
+pub(crate) mod outlook;
 pub(crate) mod producer_ids;
 pub mod published;
 pub mod quota_use;

@@ -43,8 +43,8 @@ use crate::setup::Setup;
 use crate::shard::api::{Api, Delegation, Handler};
 use crate::shard::context::messages::Routing;
 use crate::shard::context::{
-    AdminResponse, COMPRESSOR_OWNER, Context, FetchMessage, LOG_OWNER_BASE, Message, OwnerResponse,
-    Phase, Recipient, SPACE_OWNER,
+    AdminResponse, CLOCK_OWNER, COMPRESSOR_OWNER, Context, FetchMessage, LOG_OWNER_BASE, Message,
+    OwnerResponse, Phase, Recipient, SPACE_OWNER,
 };
 use crate::shard::coordinators::{CoordinatorMessage, Coordinators, CoordinatorsMut};
 use crate::shard::lifecycle::{Lifecycle, LifecycleMessage, Supervisor};
@@ -171,6 +171,7 @@ impl Shard {
         let first_op = self.cx.ops.len();
         self.replicas.begin_turn();
         if has_clock_changed {
+            self.cx.store_clock_step();
             self.replicas.on_clock_changed(&self.cx);
             self.upkeep.on(&mut self.replicas).on_clock_changed(&mut self.cx);
         }
@@ -269,6 +270,7 @@ impl Shard {
             self.on_completion(completion);
             self.deliver_events();
         }
+        self.cx.counters.replay_decoded_bytes.set(self.cx.segment_files.decoded_bytes());
         while let Some(event) = self.cx.segment_files.next_event() {
             self.upkeep.on(&mut self.replicas).on_segment_event(&mut self.cx, event);
         }
@@ -338,6 +340,9 @@ impl Shard {
                     .upkeep
                     .on(&mut self.replicas)
                     .on_space_completion(&self.cx, token, completion);
+            }
+            if token.owner == CLOCK_OWNER {
+                return;
             }
             let slot = token.owner - LOG_OWNER_BASE;
             return self.replicas.on_log_completion(
@@ -721,6 +726,9 @@ impl Shard {
     /// must share theirs, and [`Self::set_disk_space`] must follow each measurement.
     pub fn set_disk_budgets(&mut self, budgets: Vec<Arc<millrace_engine::DiskBudget>>) {
         assert_eq!(budgets.len(), self.cx.setup.log_dirs.len());
+        for (dir, budget) in self.cx.setup.log_dirs.iter().zip(&budgets) {
+            self.cx.segment_files.set_disk_budget(dir.path.clone(), Arc::clone(budget), self.cx.id);
+        }
         self.cx.disk_budgets = budgets;
     }
 

@@ -364,8 +364,8 @@ impl Describe {
         if !output.is_json() {
             output::line(&format!("{}{}", headline(name, &topic, &configs), total.summary()))?;
             output::line(&table(&columns, &rows))?;
-            if let Some(limit) = &contents.disk_limit {
-                output::line(&format!("retention by disk: {limit} decides"))?;
+            for note in contents.notes() {
+                output::line(&note)?;
             }
             return Ok(None);
         }
@@ -380,6 +380,8 @@ impl Describe {
             "oldest_timestamp": total.oldest_ms,
             "saved_bytes": total.saved_bytes,
             "disk_limit": contents.disk_limit.as_ref().map(disk_limit_json),
+            "compression": contents.compression_json(),
+            "retention": contents.retention_json(),
         })))
     }
 }

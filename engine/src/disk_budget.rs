@@ -10,12 +10,18 @@
 //! A shard counts in a cache line of its own, and adds up the counts of all shards only when it
 //! reaches its allowance. That also requests a measurement, so these follow the rate of writes.
 
+mod reservation;
+
+pub use reservation::{Shortfall, SpaceReservation, SpaceUse};
+
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use millrace_io::ShardId;
+
+use self::reservation::Reserved;
 
 /// How much space a disk has left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,9 +157,9 @@ struct State {
     logs: LogTotals,
     /// The settled bytes of all shards when the logs were counted.
     counted_bytes: u64,
-    /// The number of [`RebuildPermit`]s, and the sum of their bytes.
+    reserved: Reserved,
+    /// The number of [`RebuildPermit`]s.
     rebuilds: usize,
-    rebuild_bytes: u64,
 }
 
 /// Allows one replica to be copied again, until it is dropped.
@@ -167,7 +173,7 @@ impl Drop for RebuildPermit {
     fn drop(&mut self) {
         let mut state = self.budget.lock();
         state.rebuilds -= 1;
-        state.rebuild_bytes -= self.bytes;
+        state.reserved.growth -= self.bytes;
     }
 }
 
@@ -245,7 +251,8 @@ impl DiskBudget {
         state.measured_bytes = settled;
         state.usage.total_bytes = total_bytes;
         state.usage.free_bytes = free_bytes;
-        state.usage.level = state.usage.next_level();
+        let free_bytes = free_bytes.saturating_add(state.borrowed_bytes());
+        state.usage.level = DiskUsage { free_bytes, ..state.usage }.next_level();
         state.usage.measurements += 1;
         self.renew_allowances(&state);
     }
@@ -267,12 +274,10 @@ impl DiskBudget {
         self.estimate_free(&state).saturating_sub(state.usage.headroom_bytes() / 4) >= bytes
     }
 
-    /// Admits a rebuild that needs `bytes` more. All rebuilds together must leave twice the
-    /// headroom free, so that producers continue.
+    /// Admits a rebuild that needs `bytes` more, as [`SpaceUse::Growth`].
     pub fn begin_rebuild(self: &Arc<Self>, bytes: u64) -> Result<RebuildPermit, RebuildRefusal> {
         let mut state = self.lock();
-        let free_bytes = self.estimate_free(&state).saturating_sub(state.rebuild_bytes + bytes);
-        let fits = bytes == 0 || free_bytes >= 2 * state.usage.headroom_bytes();
+        let fits = bytes <= self.available_bytes(&state, SpaceUse::Growth);
 
         if !fits && state.rebuilds == 0 {
             return Err(RebuildRefusal::NoSpace);
@@ -282,7 +287,7 @@ impl DiskBudget {
         }
 
         state.rebuilds += 1;
-        state.rebuild_bytes += bytes;
+        state.reserved.growth += bytes;
         drop(state);
         Ok(RebuildPermit { budget: Arc::clone(self), bytes })
     }
@@ -294,12 +299,13 @@ impl DiskBudget {
         let state = self.lock();
         let spare = self.renew_allowances(&state);
         let usage = state.usage;
+        let overshoot = (usage.headroom_bytes() - state.borrowed_bytes()) / 2;
         drop(state);
 
         if usage.level != SpaceLevel::Full {
             self.request_measurement();
         }
-        spare > 0 && bytes.saturating_sub(usage.headroom_bytes() / 2) <= spare
+        spare > 0 && bytes.saturating_sub(overshoot) <= spare
     }
 
     /// Divides a part of the spare space among the shards, and returns all of the spare space.
@@ -308,7 +314,8 @@ impl DiskBudget {
         let spare = if usage.level == SpaceLevel::Full {
             0
         } else {
-            self.estimate_free(state).saturating_sub(usage.headroom_bytes())
+            self.estimate_free(state)
+                .saturating_sub(usage.headroom_bytes() - state.borrowed_bytes())
         };
 
         let mut part = spare / 8;
@@ -387,10 +394,7 @@ impl DiskClaim {
     pub(crate) fn admits_follower(&self, bytes: u64) -> bool {
         self.budget.as_ref().is_none_or(|budget| {
             budget.request_measurement();
-            let state = budget.lock();
-            let expected = DiskUsage { free_bytes: budget.estimate_free(&state), ..state.usage };
-            drop(state);
-            expected.admits_followers() && budget.has_room_for(bytes)
+            budget.expected_usage().admits_followers() && budget.has_room_for(bytes)
         })
     }
 

@@ -45,12 +45,14 @@ pub use compression::CompressionError;
 pub use config::{Durability, LogConfig, LogSpec, TierConfig};
 pub use control::{ControlType, end_txn_batch, end_txn_of};
 pub use disk_budget::{
-    DiskBudget, DiskUsage, LogTotals, RebuildPermit, RebuildRefusal, SpaceLevel,
+    DiskBudget, DiskUsage, LogTotals, RebuildPermit, RebuildRefusal, Shortfall, SpaceLevel,
+    SpaceReservation, SpaceUse,
 };
 pub use event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 pub use ids::{LeaderEpoch, Offset, ProducerId};
 pub use leader_epoch::{EpochChange, EpochEnd, EpochEntry, LeaderEpochs};
 pub use log::append::queue::AppendOutcome;
+pub use log::extents::SegmentAge;
 pub use log::idle::{OpenPurpose, Shedding};
 pub use log::read::request::{
     ReadError, ReadOutcome, ReadPlan, ReadRequest, TimestampOutcome, TimestampedOffset,

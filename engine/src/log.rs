@@ -40,7 +40,7 @@ mod close;
 mod compaction;
 mod directory;
 mod epochs;
-mod extents;
+pub(crate) mod extents;
 pub(crate) mod holding;
 pub(crate) mod idle;
 mod index_flushing;

@@ -1,5 +1,8 @@
 //! Compressed segments give their original records, whatever happens to the node or its disk.
 
+mod replay;
+mod space;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +16,7 @@ use crate::moves::move_request;
 use crate::support::replicas::{self, TOPIC};
 use crate::support::{
     Broker, Filesystem, MILLRACE, Resource, Volume, backends, batch, corrupt_middle, file_names,
-    new_boot, wait_until, with_settings,
+    new_boot, now_ms, single_record, wait_until, with_settings,
 };
 
 const SETTING: &str = "millrace.segment.compression";
@@ -156,6 +159,77 @@ fn incompressible_segments_stay_and_are_remembered() {
     broker.await_metric("millrace_segment_compressions_total", 1);
     assert_eq!(files(dir.path(), "0.log").len(), 3);
     assert_eq!(fs::read(&files(dir.path(), "incompressible-offsets")[0]).unwrap(), b"0 60\n");
+}
+
+#[test]
+fn a_directory_is_not_marked_until_a_segment_shrinks() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), &[]);
+    let mut connection = broker.connect();
+    connection.create_topic(TOPIC, 1, &[]);
+    for offset in 0..31 {
+        connection.append(TOPIC, 0, batch(ProducerStamp::default(), [noise(offset, VALUE_BYTES)]));
+    }
+
+    wait_until("the segment was tried", || !files(dir.path(), "incompressible-offsets").is_empty());
+    assert!(
+        !fs::read_to_string(dir.path().join("meta.properties")).unwrap().contains("compressed")
+    );
+}
+
+#[test]
+fn a_finished_topic_compresses_its_open_segment_and_continues_after_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), &[]);
+    broker.connect().create_topic(TOPIC, 1, &[]);
+    append(&broker, 0..5);
+    assert!(broker.stop());
+
+    let broker = start(dir.path(), &[]);
+    broker.connect().set_configs(Resource::Topic(TOPIC), &[("segment.ms", Some("1000"))]);
+    wait_until("the segment is compressed", || files(dir.path(), ".zstd.log").len() == 1);
+    append(&broker, 5..6);
+    broker.kill();
+
+    assert_eq!(read_from(&start(dir.path(), &[]), 0), 6);
+}
+
+#[test]
+fn only_a_large_segment_closes_after_six_hours_and_the_described_limits_apply() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &with_settings(&[], &SETTINGS[..2]));
+    let mut connection = broker.connect();
+    for (topic, bytes) in [("quiet", 100), (TOPIC, VALUE_BYTES)] {
+        connection.create_topic(topic, 1, &[]);
+        for hours in (0..14).rev() {
+            let timestamp = now_ms() - hours * 3_600_000;
+            connection.append(topic, 0, single_record(timestamp, None, Some(&vec![7; bytes])));
+        }
+    }
+
+    wait_until("the large segment is compressed", || !files(dir.path(), ".zstd.log").is_empty());
+    let quiet = file_names(&dir.path().join("quiet-0"));
+    assert_eq!(quiet.iter().filter(|name| name.contains(".log")).count(), 1);
+    for (name, value) in [("segment.bytes", 128 << 20), ("segment.ms", 604_800_000)] {
+        assert_eq!(connection.config_value(Resource::Topic(TOPIC), name), Some(value.to_string()));
+    }
+}
+
+#[test]
+fn the_scrub_counts_stored_bytes() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(start_filled(dir.path(), &[]).stop());
+    let stored: u64 =
+        files(dir.path(), ".log").iter().map(|file| file.metadata().unwrap().len()).sum();
+
+    let broker = start(dir.path(), &with_settings(&[], &["millrace.scrub.interval.ms=200"]));
+    wait_until("a pass ends", || broker.metric("millrace_scrub_passes_total") > 0);
+    let scrubbed = broker.metric("millrace_scrub_bytes_total");
+    let passes_begun = broker.metric("millrace_scrub_passes_total") + 1;
+    assert!(
+        (stored / 2..passes_begun * stored * 3 / 2).contains(&scrubbed),
+        "{scrubbed} of {stored}"
+    );
 }
 
 #[test]
@@ -357,7 +431,7 @@ fn small_segments_make_room_for_an_older_one_that_does_not_fit() {
     broker.connect().set_configs(Resource::Topic(TOPIC), &[(SETTING, None)]);
 
     assert_eq!(await_compressed(&dir).len(), 4);
-    broker.wait_for_log("cannot compress segment 00000000000000000000.log");
+    broker.wait_for_log("the compression waits for disk space");
 }
 
 #[test]

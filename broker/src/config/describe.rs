@@ -83,6 +83,11 @@ fn describe_topic_setting(
     key: &'static ConfigKey,
 ) -> SettingDescription {
     let mut layers = view.all_of_topic(overrides, key.name);
+    if key.name == "segment.bytes"
+        && let Some(bytes) = super::topic::compressed_segment_bytes(view, overrides)
+    {
+        layers.iter_mut().for_each(|layer| layer.value = bytes.to_string());
+    }
     let value = layers.first().map(|layer| layer.value.clone());
 
     layers.retain(|layer| layer.name == key.name || is_listed_synonym(layer.name));

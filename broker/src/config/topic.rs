@@ -195,6 +195,22 @@ pub(super) fn compression_lag_ms(view: &View<'_>, overrides: Option<&Overrides>)
     is_on.then(|| topic.number(key!("millrace.segment.compression.lag.ms")).unsigned_abs())
 }
 
+/// Returns whether a topic with these settings compresses its segments, unless it is an internal one.
+pub(crate) fn compresses(view: &View<'_>, overrides: Option<&Overrides>) -> bool {
+    let topic = Topic { view, overrides };
+    topic.text(key!("millrace.segment.compression")).trim() == "zstd"
+        && !topic.text(key!("cleanup.policy")).contains("compact")
+}
+
+/// Returns the default of `segment.bytes` under compression, if it applies. An open segment saves nothing.
+pub(super) fn compressed_segment_bytes(
+    view: &View<'_>,
+    overrides: Option<&Overrides>,
+) -> Option<u32> {
+    let applies = compresses(view, overrides) && is_default(view, overrides, "segment.bytes");
+    applies.then_some(128 << 20)
+}
+
 /// Returns whether neither the topic nor the broker has a value for a topic setting.
 pub(super) fn is_default(
     view: &View<'_>,

@@ -11,10 +11,6 @@ use millrace_replication::{BrokerId, Image};
 use crate::config::{self, TopicConfig, View, setting};
 use crate::setup::Setup;
 
-/// The default limits of a segment that will be compressed, which saves nothing until it closes.
-const COMPRESSED_SEGMENT_BYTES: u32 = 128 << 20;
-const COMPRESSED_SEGMENT_MS: u64 = 6 * 3_600_000;
-
 /// A topic's configuration in the form that the storage engine uses.
 #[derive(Debug)]
 pub(crate) struct EngineConfig {
@@ -26,6 +22,8 @@ pub(crate) struct EngineConfig {
     pub merge_ms: u64,
     /// `millrace.segment.compression.lag.ms`, if closed segments are compressed.
     pub compression_lag_ms: Option<u64>,
+    /// Whether compression may close a segment before `segment.ms`, because that has its default.
+    pub closes_early: bool,
     /// `min.insync.replicas`.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`.
@@ -72,18 +70,16 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> EngineConfig
     } else {
         config::topic::compression_lag_ms(&view, overrides)
     };
-    if compression_lag_ms.is_some() {
-        if config::topic::is_default(&view, overrides, "segment.bytes") {
-            log.segment_bytes = log.segment_bytes.min(COMPRESSED_SEGMENT_BYTES);
-        }
-        if config::topic::is_default(&view, overrides, "segment.ms") {
-            log.segment_ms = COMPRESSED_SEGMENT_MS;
-        }
+    if !is_internal_topic(topic)
+        && let Some(bytes) = config::topic::compressed_segment_bytes(&view, overrides)
+    {
+        log.segment_bytes = log.segment_bytes.min(bytes);
     }
 
     EngineConfig {
         log,
         compression_lag_ms,
+        closes_early: config::topic::is_default(&view, overrides, "segment.ms"),
         rules: rules(&config),
         merge_ms: if is_internal_topic(topic) {
             0

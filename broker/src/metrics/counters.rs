@@ -13,17 +13,18 @@ use millrace_net::messages::api_versions::{DirMoveReport, MemberReport};
 
 use crate::metrics::backpressure::Resource;
 use crate::metrics::cluster::ClusterView;
-use crate::metrics::disks::WaitingCopy;
+use crate::metrics::disks::{WaitingCopy, WaitingJob};
 use crate::metrics::errors::ErrorCounts;
 use crate::metrics::findings::ReplicaFault;
 use crate::metrics::group_lag::GroupLags;
 use crate::metrics::latency::{ApiLatency, StageLatency};
 use crate::metrics::mirrors::MirrorProgress;
+use crate::metrics::outlook::GrowthRates;
 use crate::metrics::producer_ids::NewProducerIds;
 use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::rejected::Rejections;
-use crate::metrics::savings::Savings;
+use crate::metrics::savings::{Savings, StageBytes};
 use crate::metrics::slowest::Slowest;
 use crate::metrics::topics::TopicTally;
 
@@ -154,6 +155,12 @@ macro_rules! counters {
             pub replica_faults: Published<Vec<ReplicaFault>>,
             /// The replicas for which their disk is too small.
             pub(crate) waiting_copies: Published<Vec<WaitingCopy>>,
+            /// The background jobs for which their disk has no room.
+            pub(crate) waiting_jobs: Published<Vec<WaitingJob>>,
+            /// The original bytes of the led partitions in each stage of compression.
+            pub(crate) compression_stages: Published<StageBytes>,
+            /// How fast the replicas have recently grown.
+            pub(crate) growth: Published<GrowthRates>,
             /// The moves between log directories.
             pub dir_moves: Published<Vec<DirMoveReport>>,
             /// This shard's part of each mirror.
@@ -196,6 +203,9 @@ macro_rules! counters {
                     receiving_from: Published::default(),
                     replica_faults: Published::default(),
                     waiting_copies: Published::default(),
+                    waiting_jobs: Published::default(),
+                    compression_stages: Published::default(),
+                    growth: Published::default(),
                     dir_moves: Published::default(),
                     mirrors: Published::default(),
                     quota_use: Published::default(),
@@ -318,6 +328,8 @@ counters! {
     Gauge replicas_awaiting_room,
     /// Replicas that have not been in sync on their disk, and stay out of the ISR because it is too small.
     Gauge copies_awaiting_room,
+    /// Compactions, compressions, repairs, moves and mirrored partitions that wait for disk space.
+    Gauge jobs_awaiting_room,
     /// Directories named `*-stray`, which occupy space but are not served.
     Gauge stray_directories,
     /// 1 if the node's clock differs from those of the other nodes, or has made an unconfirmed step.
@@ -344,6 +356,10 @@ counters! {
     Gauge segment_compression_backlog_bytes,
     /// Disk space that compressed segments save, in bytes.
     Gauge segment_compression_saved_bytes,
+    /// Reads of compressed segments that were left to a later fetch, because the cache of decoded blocks was in use.
+    Counter replay_reads_deferred,
+    /// Original bytes that were decoded from compressed segments, for consumers, followers and the scrub.
+    Counter replay_decoded_bytes,
     /// Logs that failed and stay offline until the broker restarts.
     Counter logs_failed,
     /// Writes to logs that a write-ahead log made durable.

@@ -1,12 +1,16 @@
-//! Reports which disks limit the retention of each topic, and which are too small for their replicas.
+//! Reports which disks limit the retention of each topic, and which lack room for copies or background work.
 
 use std::collections::BTreeMap;
 
 use millrace_checks::disks::DiskLimit;
 use millrace_checks::node::NodeCheck;
+use millrace_engine::Shortfall;
 use millrace_net::messages::api_versions::{AffectedPartition, BalancerFigure, FindingReport};
+use millrace_replication::Image;
 use millrace_wire::{PartitionId, Uuid};
 
+use crate::config::topic::compresses;
+use crate::config::topic_config;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
 
@@ -23,6 +27,18 @@ pub(crate) struct WaitingCopy {
     pub records: u64,
     pub stored_bytes: u64,
     pub missing_bytes: u64,
+    /// False if the topic is compacted, or protects its records.
+    pub may_be_trimmed: bool,
+}
+
+/// A background job that waits for disk space.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitingJob {
+    pub id: PartitionId,
+    /// The kind of work, as a noun.
+    pub work: &'static str,
+    pub log_dir: usize,
+    pub shortfall: Shortfall,
 }
 
 /// Returns a figure for each topic and each disk that may move its start.
@@ -41,9 +57,66 @@ pub(super) fn figures(setup: &Setup, shards: &[&Counters]) -> Vec<BalancerFigure
     figures
 }
 
-/// Returns a finding for each topic and disk with waiting copies.
 pub(super) fn findings(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
     let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let image = &view.image;
+    [copies(setup, image, shards), jobs(setup, image, shards), originals(setup, image)].concat()
+}
+
+/// Returns a finding for each kind of work and log directory with waiting jobs.
+fn jobs(setup: &Setup, image: &Image, shards: &[&Counters]) -> Vec<FindingReport> {
+    let mut by_kind: BTreeMap<_, Vec<WaitingJob>> = BTreeMap::new();
+    for job in shards.iter().flat_map(|shard| shard.waiting_jobs.read().to_vec()) {
+        by_kind.entry((job.log_dir, job.work)).or_default().push(job);
+    }
+
+    let affected = |job: &WaitingJob| {
+        let topic = image.topic_by_id(job.id.topic)?.name.to_string();
+        Some(AffectedPartition { topic, index: job.id.index })
+    };
+    let findings = by_kind.into_iter().filter_map(|((dir, work), jobs)| {
+        let largest =
+            jobs.iter().map(|job| job.shortfall).max_by_key(|short| short.needed_bytes)?;
+        Some(FindingReport {
+            check: NodeCheck::WorkAwaitsRoom.name().to_owned(),
+            summary: format!(
+                "no room in {} for a {work}, which needs {} MB and may use {} MB",
+                setup.log_dirs[dir].name,
+                largest.needed_bytes.div_ceil(1_000_000),
+                largest.available_bytes / 1_000_000
+            ),
+            partitions: jobs.iter().filter_map(affected).collect(),
+        })
+    });
+    findings.collect()
+}
+
+/// Returns a finding for each disk whose replicas could not be copied onto an equal one.
+fn originals(setup: &Setup, image: &Image) -> Vec<FindingReport> {
+    let view = topic_config::view(setup, image);
+    let is_plain = |id: Uuid| {
+        let topic = image.topic_by_id(id);
+        topic.is_some_and(|topic| !compresses(&view, image.topic_config(&topic.name)))
+    };
+
+    let findings = setup.shared.limits.savings.own().into_iter().filter_map(|disk| {
+        let bytes = disk.excess(is_plain)?;
+        Some(FindingReport {
+            check: NodeCheck::OriginalsExceedDisk.name().to_owned(),
+            summary: format!(
+                "compressed segments in {} whose originals take {} MB more, with room for {} MB",
+                disk.dir,
+                bytes.div_ceil(1_000_000),
+                disk.room_bytes / 1_000_000
+            ),
+            partitions: Vec::new(),
+        })
+    });
+    findings.collect()
+}
+
+/// Returns a finding for each topic and disk with waiting copies.
+fn copies(setup: &Setup, image: &Image, shards: &[&Counters]) -> Vec<FindingReport> {
     let all: Vec<_> =
         shards.iter().flat_map(|shard| shard.waiting_copies.read().to_vec()).collect();
 
@@ -53,11 +126,13 @@ pub(super) fn findings(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport
     }
 
     let findings = by_topic.into_iter().filter_map(|((disk, topic), copies)| {
-        let topic = &view.image.topic_by_id(topic)?.name;
+        let topic = &image.topic_by_id(topic)?.name;
         let missing_bytes: u128 = copies.iter().map(|copy| u128::from(copy.missing_bytes)).sum();
         let advice = match records_that_fit(&all, &copies) {
             0 => String::new(),
-            count => format!(", but would after `millrace topic trim {topic} --before -{count}`"),
+            count => format!(
+                ", but would after `millrace topic trim {topic} --before -{count} --execute`"
+            ),
         };
 
         let affected = |copy: &WaitingCopy| AffectedPartition {
@@ -77,15 +152,22 @@ pub(super) fn findings(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport
     findings.collect()
 }
 
-/// Returns how many records each of a topic's `copies` may keep, if `all` on their disk shrink alike.
+/// Returns how many records each of a topic's `copies` may keep, if those on their disk that may be
+/// trimmed shrink alike. It is 0 if no trim helps.
 fn records_that_fit(all: &[WaitingCopy], copies: &[WaitingCopy]) -> u128 {
     let on_disk = || all.iter().filter(|copy| copy.disk == copies[0].disk);
-    let stored: u128 = on_disk().map(|copy| u128::from(copy.stored_bytes)).sum();
-    let missing: u128 = on_disk().map(|copy| u128::from(copy.missing_bytes)).sum();
-    let records: u128 = copies.iter().map(|copy| u128::from(copy.records)).sum();
+    let whole_bytes = |may_be_trimmed: bool| -> u128 {
+        let selected = on_disk().filter(|copy| copy.may_be_trimmed == may_be_trimmed);
+        selected.map(|copy| u128::from(copy.stored_bytes) + u128::from(copy.missing_bytes)).sum()
+    };
+    if !copies[0].may_be_trimmed {
+        return 0;
+    }
 
-    let mean_records = records / copies.len() as u128;
-    mean_records * (stored * KEPT_PERCENT / 100) / (stored + missing).max(1)
+    let stored: u128 = on_disk().map(|copy| u128::from(copy.stored_bytes)).sum();
+    let room = (stored * KEPT_PERCENT / 100).saturating_sub(whole_bytes(false));
+    let records: u128 = copies.iter().map(|copy| u128::from(copy.records)).sum();
+    records / copies.len() as u128 * room / whole_bytes(true).max(1)
 }
 
 #[cfg(test)]
@@ -100,10 +182,15 @@ mod tests {
             records,
             stored_bytes,
             missing_bytes,
+            may_be_trimmed: true,
         };
         let all = [copy(0, 3_000, 100, 200), copy(0, 1_000, 100, 0), copy(1, 1_000, 0, 900)];
 
         assert_eq!(records_that_fit(&all, &all[..2]), 850);
         assert_eq!(records_that_fit(&all, &all[2..]), 0);
+
+        let protected = WaitingCopy { may_be_trimmed: false, ..all[1] };
+        assert_eq!(records_that_fit(&[all[0], protected], &all[..1]), 700);
+        assert_eq!(records_that_fit(&[all[0], protected], &[protected]), 0);
     }
 }

@@ -11,7 +11,7 @@ use millrace_net::messages::api_versions::{
 use crate::metrics::counters::Counters;
 use crate::metrics::group_lag::GroupLag;
 use crate::metrics::topics::TopicShare;
-use crate::metrics::{details, disks, findings, host, savings, usage};
+use crate::metrics::{details, disks, findings, host, outlook, savings, usage};
 use crate::setup::Setup;
 
 /// Selects the contents of a report.
@@ -74,7 +74,9 @@ fn health(setup: &Setup, shards: &[&Counters]) -> NodeReport {
     let serving: u64 = shards.iter().map(|shard| shard.serving.get()).sum();
     let expiry_ms = setup.certificate_expiries().values().map(|expiry| expiry.0).min();
 
-    let mut figures = [savings::figures(shards), disks::figures(setup, shards)].concat();
+    let mut figures =
+        [savings::figures(shards), disks::figures(setup, shards), outlook::figures(setup, shards)]
+            .concat();
     figures.sort_by(|a, b| a.name.cmp(&b.name));
     let findings =
         [findings::of_node(shards), disks::findings(setup, shards), findings::risks(setup, shards)];

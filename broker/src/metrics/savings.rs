@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 
 use millrace_checks::savings::figure_name;
+use millrace_checks::storage::Stage;
 use millrace_net::messages::api_versions::{BalancerFigure, NodeReport};
-use millrace_wire::PartitionId;
+use millrace_wire::{PartitionId, Uuid};
 
 use crate::metrics::counters::Counters;
 
 /// The saved bytes of those replicas of a shard that have any.
 pub(crate) type Savings = BTreeMap<PartitionId, u64>;
 
-/// Returns the savings as named figures, because the released fields of a report cannot change.
+/// The original bytes of the partitions that a shard leads, by topic and stage of compression.
+pub(crate) type StageBytes = BTreeMap<(Uuid, Stage), u64>;
+
+/// Returns the savings and the stages as named figures, because the released fields of a report cannot change.
 pub(super) fn figures(shards: &[&Counters]) -> Vec<BalancerFigure> {
     let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
 
@@ -21,6 +25,10 @@ pub(super) fn figures(shards: &[&Counters]) -> Vec<BalancerFigure> {
             // The topic may have been deleted since the tally.
             let Some(topic) = view.image.topic_by_id(id.topic) else { continue };
             by_name.insert(figure_name(&topic.name, id.index), *bytes as i64);
+        }
+        for ((id, stage), bytes) in shard.compression_stages.read().iter() {
+            let Some(topic) = view.image.topic_by_id(*id) else { continue };
+            *by_name.entry(stage.figure_name(&topic.name)).or_default() += *bytes as i64;
         }
     }
     by_name.into_iter().map(|(name, value)| BalancerFigure { name, value }).collect()

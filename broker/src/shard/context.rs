@@ -48,7 +48,7 @@ pub(crate) use startup_state::{
     Location, LogOffsets, MARKER_SHARD, StartupState, add_offsets, checkpoint_name,
     checkpointed_shard, other_replicas,
 };
-pub(crate) use tokens::{COMPRESSOR_OWNER, LOG_OWNER_BASE, SPACE_OWNER, TokenOwner};
+pub(crate) use tokens::{CLOCK_OWNER, COMPRESSOR_OWNER, LOG_OWNER_BASE, SPACE_OWNER, TokenOwner};
 pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
 
 use std::collections::VecDeque;
@@ -57,6 +57,7 @@ use std::sync::Arc;
 
 use millrace_blocks::SegmentFiles;
 use millrace_engine::{DiskBudget, LeaderEpoch};
+use millrace_engine::{Shortfall, SpaceReservation, SpaceUse};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};
@@ -295,6 +296,18 @@ impl Context {
     pub(crate) fn partition_id(&self, topic: &str, index: i32) -> Result<PartitionId, ErrorCode> {
         let topic = self.image.topic(topic).filter(|topic| topic.partition(index).is_some());
         Ok(PartitionId { topic: topic.ok_or(ErrorCode::UnknownTopicOrPartition)?.id, index })
+    }
+
+    /// Reserves the space of a background job on the disk of a log directory.
+    pub(crate) fn reserve_space(
+        &self,
+        dir: usize,
+        usage: SpaceUse,
+        bytes: u64,
+    ) -> Result<SpaceReservation, Shortfall> {
+        let budget = self.disk_budgets.get(dir);
+        budget
+            .map_or(Ok(SpaceReservation::UNLIMITED), |budget| budget.reserve(self.id, usage, bytes))
     }
 
     /// Returns the log directory that stands for the disk of `dir`. Those on one file system share a budget.

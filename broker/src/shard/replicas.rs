@@ -178,6 +178,7 @@ pub(crate) struct Replicas {
     standing_reads: BTreeMap<Key, StandingRead>,
     wals: Wals,
     followers: Followers,
+    copy_credits: copies::CopyCredits,
     shared_fetchers: SharedFetchers,
     /// When each follower last fetched from any shard, in ms.
     fetched_ms: BTreeMap<BrokerId, u64>,
@@ -208,6 +209,7 @@ impl Replicas {
             standing_reads: BTreeMap::new(),
             wals: Wals::new(cx),
             followers: Followers::new(),
+            copy_credits: copies::CopyCredits::default(),
             shared_fetchers: SharedFetchers::default(),
             fetched_ms: BTreeMap::new(),
             losses: SuspectedLosses::default(),

@@ -8,7 +8,9 @@
 //! | `moves` | Moves partitions between log directories |
 //! | `space` | Follows the measurements of the disks, and carries out retention by disk |
 //! | `status` | Publishes the faults and the moves |
+//! | `waits` | Lists the jobs that wait for disk space |
 //!
+//! Each job reserves its space from the disk's budget ([`millrace_engine::SpaceUse`]), or waits.
 //! The replicas report what happens to their logs as [`LogNotice`]s, and never call this component.
 
 mod compaction;
@@ -17,6 +19,7 @@ mod integrity;
 mod moves;
 mod space;
 mod status;
+mod waits;
 
 pub(crate) use space::SpaceMessage;
 
@@ -34,6 +37,7 @@ use self::integrity::rebuild::Rebuilds;
 use self::integrity::scrub::{Scrubber, ScrubberMut};
 use self::moves::Moves;
 use self::space::Space;
+use self::waits::{Waits, Work};
 use crate::shard::context::{Context, MessageBatch, PartitionId, StartupState, TopicPartition};
 use crate::shard::network::{Network, PeerEvent};
 use crate::shard::replicas::{LogNotice, Replicas};
@@ -73,6 +77,7 @@ pub(crate) struct Upkeep {
     rebuilds: Rebuilds,
     moves: Moves,
     space: Space,
+    waits: Waits,
     /// Whether `log.initial.task.delay.ms` has passed, before which no retention limit applies.
     has_retention_begun: bool,
     deadlines: Deadlines<Timer>,
@@ -88,6 +93,7 @@ impl Upkeep {
             rebuilds: Rebuilds::default(),
             moves: Moves::default(),
             space: Space::default(),
+            waits: Waits::default(),
             has_retention_begun: false,
             deadlines: Deadlines::default(),
         }
@@ -131,13 +137,13 @@ pub(crate) struct UpkeepMut<'a> {
 
 impl UpkeepMut<'_> {
     const fn compactions(&mut self) -> CompactionsMut<'_> {
-        let Upkeep { compactions: state, deadlines, .. } = self.state;
-        CompactionsMut { state, partitions: self.replicas.partitions_mut(), deadlines }
+        let Upkeep { compactions: state, waits, deadlines, .. } = self.state;
+        CompactionsMut { state, partitions: self.replicas.partitions_mut(), waits, deadlines }
     }
 
     const fn scrubber(&mut self) -> ScrubberMut<'_> {
-        let Upkeep { scrubber: state, compactions, moves, deadlines, .. } = self.state;
-        ScrubberMut { state, replicas: self.replicas, compactions, moves, deadlines }
+        let Upkeep { scrubber: state, compactions, moves, waits, deadlines, .. } = self.state;
+        ScrubberMut { state, replicas: self.replicas, compactions, moves, waits, deadlines }
     }
 
     /// Starts the periodic tasks, once the shard serves clients.
@@ -195,6 +201,12 @@ impl UpkeepMut<'_> {
             }
             LogNotice::SizeRequested { id, ticket, destination } => {
                 self.on_size_requested(cx, id, ticket, destination);
+            }
+            LogNotice::CreditUsedUp => self.check_compression_soon(cx),
+            LogNotice::MirrorPaused(id, shortfall) => {
+                if let Some(partition) = self.replicas.partitions().get(id) {
+                    self.state.waits.record(cx, partition, Work::Mirror, shortfall, 0);
+                }
             }
             LogNotice::Checked => {
                 self.replicas.skip_removed_starts(cx, self.state.scrubber.damaged().partitions());

@@ -4,6 +4,7 @@
 //! milliseconds. NTP slews both alike, so the offset changes only when the clock is stepped.
 
 mod decision;
+mod step;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -14,6 +15,8 @@ use tracing::{info, warn};
 
 pub(crate) use self::decision::Trust;
 use self::decision::{Clock, Evidence, TOLERANCE_MS, WAIT_MS_MAX, agree};
+pub(crate) use self::step::STEP_FILE;
+use self::step::Step;
 use crate::logging::target;
 
 /// How long another node's time counts, and how long a starting node waits for one, in milliseconds.
@@ -91,6 +94,9 @@ struct State {
     /// When the node started or resumed.
     running_since: Mono,
     unsteady_until: Mono,
+    /// The steps that earlier processes have stored, until the first reading.
+    stored_steps: Vec<Step>,
+    unstored_step: Option<Step>,
     doubted_since: Option<Mono>,
     /// When no other node could last have confirmed the clock.
     alone_at: Option<Mono>,
@@ -108,6 +114,7 @@ impl State {
         let now = reading.now.mono;
         let Some(previous) = self.previous.replace(reading) else {
             self.running_since = now;
+            self.resume_step(reading.now);
             return None;
         };
 
@@ -127,7 +134,27 @@ impl State {
             self.running_since = now;
             return None;
         }
-        (!agree(step_ms, 0)).then_some(step_ms)
+        if agree(step_ms, 0) {
+            return None;
+        }
+
+        let wall = reading.now.wall.0;
+        let left_ms = (self.unsteady_until.since(now) / 1_000_000).cast_signed();
+        let trusted = self.reference.unwrap_or(offset_ms(previous.now));
+        let ahead_ms = offset_ms(reading.now).wrapping_sub(trusted);
+        self.unstored_step = Some(Step { unsteady: wall..wall.saturating_add(left_ms), ahead_ms });
+        Some(step_ms)
+    }
+
+    /// Continues to distrust a clock that had stepped before this process started.
+    fn resume_step(&mut self, now: Now) {
+        let is_current =
+            |step: &Step| step.unsteady.contains(&now.wall.0) && !agree(step.ahead_ms, 0);
+        if let Some(step) = std::mem::take(&mut self.stored_steps).into_iter().find(is_current) {
+            let left_ms = step.unsteady.end.abs_diff(now.wall.0);
+            self.unsteady_until = now.mono.plus_ms(left_ms.min(WAIT_MS_MAX));
+            self.reference = Some(offset_ms(now).wrapping_sub(step.ahead_ms));
+        }
     }
 
     /// Whether a node without a reference should wait for further clocks. A running broker may never
@@ -218,6 +245,16 @@ impl Clocks {
     pub(crate) fn record_write(&self, time: WallMs) {
         let mut state = self.lock();
         state.last_write = state.last_write.max(Some(time));
+    }
+
+    /// Takes the content of a [`STEP_FILE`] that an earlier process has written.
+    pub(crate) fn restore_step(&self, content: &[u8]) {
+        self.lock().stored_steps.extend(Step::decode(content));
+    }
+
+    /// Returns the new content of the [`STEP_FILE`], once after each step.
+    pub(crate) fn take_unstored_step(&self) -> Option<String> {
+        self.lock().unstored_step.take().map(|step| step.encode())
     }
 
     /// Returns the result of the last evaluation.
@@ -365,6 +402,24 @@ mod tests {
                 assert!(line.starts_with(level) && line.ends_with(ending), "{line}");
             }
             assert_eq!(lines.try_recv().ok(), None, "{seconds:?}");
+        }
+    }
+
+    #[test]
+    fn a_restart_does_not_make_a_step_evidence() {
+        let stepped = in_cluster();
+        run(&stepped, 2..=2, DAY, RUNNING);
+        let content = stepped.take_unstored_step().unwrap();
+        assert_eq!(stepped.take_unstored_step(), None);
+
+        for (seconds, offset, trust) in [
+            (10..=3_000, DAY, Doubted { ahead_ms: DAY }),
+            (10..=10, 0, Trusted),
+            (3_700..=3_700, DAY, Trusted),
+        ] {
+            let restarted = Clocks::default();
+            restarted.restore_step(content.as_bytes());
+            assert_eq!(run(&restarted, seconds, offset, OtherBrokers::None).trust, trust);
         }
     }
 

@@ -3,8 +3,8 @@
 mod compression;
 mod disks;
 mod in_flight;
-mod incoming;
 mod room;
+mod savings;
 mod share_sessions;
 
 use std::sync::{Arc, OnceLock};
@@ -17,8 +17,8 @@ use self::compression::SharedCompression;
 pub(crate) use self::disks::DiskHistory;
 use self::disks::Disks;
 pub(crate) use self::in_flight::{NodeRequests, ShardRequests};
-use self::incoming::IncomingReplicas;
 pub(crate) use self::room::{OwnLimit, Room};
+pub(crate) use self::savings::{DiskSavings, Savings};
 pub(crate) use self::share_sessions::{SessionStripes, ShareSessions};
 use crate::shared::clock::Clocks;
 use crate::shared::saturation::CpuSaturation;
@@ -35,8 +35,8 @@ pub struct SharedLimits {
     pub cpu: CpuSaturation,
     /// What retention by disk knows about the disks.
     pub(crate) disks: Disks,
-    /// The disk space that moves from other brokers still need.
-    pub(crate) incoming: IncomingReplicas,
+    /// What compressed segments save on the disks of the cluster.
+    pub(crate) savings: Savings,
     /// The key maps of running compactions. The shards set its size as they read the settings.
     pub(crate) key_maps: Budget,
     /// The slots of consumers' fetch sessions. The shards set its size as they start.
@@ -67,7 +67,7 @@ impl Default for SharedLimits {
             clocks: Clocks::default(),
             cpu: CpuSaturation::default(),
             disks: Disks::default(),
-            incoming: IncomingReplicas::default(),
+            savings: Savings::default(),
             key_maps: Budget::new(0),
             session_slots: Budget::new(0),
             share_sessions: SessionStripes::default(),

@@ -136,7 +136,7 @@ impl Memory {
     /// Returns the size of the cache that does for compressed segments what the page cache does for
     /// others, and therefore takes its part.
     pub(crate) fn decoded_block_bytes(&self) -> usize {
-        (self.limit_bytes / 32).min(256 * MIB)
+        (self.limit_bytes / 16).min(1024 * MIB)
     }
 
     /// Returns the shared budgets with their names in the metrics.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use millrace_checks::disks::DiskLimit;
 use millrace_checks::savings::figure_name;
+use millrace_checks::storage::TopicStorage;
 use millrace_client::Client;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_net::messages::describe_log_dirs::{
@@ -128,6 +129,10 @@ impl Sizes {
     /// Returns the disk that decides how long a topic is kept, if retention by disk applies to it.
     pub(crate) fn disk_limit(&self, topic: &str) -> Option<DiskLimit> {
         DiskLimit::by_topic(self.reports.iter().flat_map(named_figures)).remove(topic)
+    }
+
+    pub(crate) fn storage(&self, topic: &str) -> TopicStorage {
+        TopicStorage::of(topic, self.reports.iter().flat_map(named_figures))
     }
 
     /// Returns the size of a partition's largest replica on its disk.

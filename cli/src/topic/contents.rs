@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use indicatif::HumanBytes;
 use millrace_checks::disks::DiskLimit;
+use millrace_checks::storage::TopicStorage;
 use millrace_net::messages::metadata::MetadataResponseTopic;
 use millrace_text::format_timestamp;
 use millrace_wire::TopicPartition;
@@ -31,6 +32,7 @@ pub(super) struct Contents {
     pub partitions: Vec<Content>,
     /// The disk that decides how long the topic is kept under retention by disk.
     pub disk_limit: Option<DiskLimit>,
+    storage: TopicStorage,
 }
 
 impl Contents {
@@ -48,7 +50,32 @@ impl Contents {
             saved_bytes: sizes.saved(key),
             oldest_ms: timestamps.get(&key.index).copied(),
         });
-        Self { partitions: partitions.collect(), disk_limit: sizes.disk_limit(&name) }
+        Self {
+            partitions: partitions.collect(),
+            disk_limit: sizes.disk_limit(&name),
+            storage: sizes.storage(&name),
+        }
+    }
+
+    /// Returns the lines that follow the table of partitions.
+    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
+        let compression = self.storage.describe_compression(|bytes| HumanBytes(bytes).to_string());
+        let notes = [
+            compression.map(|stages| format!("compression: {stages}")),
+            self.storage.retention.map(|retention| format!("kept: {retention}")),
+            self.disk_limit.as_ref().map(|limit| format!("retention by disk: {limit} decides")),
+        ];
+        notes.into_iter().flatten()
+    }
+
+    pub(super) fn compression_json(&self) -> Value {
+        let stages = self.storage.compression.iter();
+        stages.map(|(stage, bytes)| (format!("{}_bytes", stage.name()), *bytes)).collect()
+    }
+
+    pub(super) fn retention_json(&self) -> Option<Value> {
+        let kept = self.storage.retention?;
+        Some(json!({ "seconds": kept.seconds, "limit": kept.limit.name(), "node": kept.node }))
     }
 
     /// Returns the names of [`Content::cells`].

@@ -10,7 +10,7 @@ use bytes::Bytes;
 /// The id of an open file, and the original position of one of its blocks.
 pub(crate) type BlockKey = (u64, u64);
 
-/// The order of eviction: whether the last reader stopped within the block, and when.
+/// Whether a reader has yet to reach the end of a block, and when the block was last used.
 type Rank = (bool, u64);
 
 /// A bounded cache of decoded blocks.
@@ -27,22 +27,59 @@ struct State {
     by_rank: BTreeMap<Rank, BlockKey>,
     uses: u64,
     cached_bytes: usize,
+    /// The part of `cached_bytes` that has been read to its end.
+    finished_bytes: usize,
+    /// The number of [`CacheShare`]s.
+    shares: usize,
     lent_bytes: usize,
 }
 
 impl State {
-    fn remove(&mut self, key: BlockKey) -> Option<Bytes> {
-        let (block, rank) = self.blocks.remove(&key)?;
+    /// Takes a block out, and returns it with whether it has a reader.
+    fn remove(&mut self, key: BlockKey) -> Option<(Bytes, bool)> {
+        let (block, rank @ (has_reader, _)) = self.blocks.remove(&key)?;
         self.by_rank.remove(&rank);
         self.cached_bytes -= block.len();
-        Some(block)
+        if !has_reader {
+            self.finished_bytes -= block.len();
+        }
+        Some((block, has_reader))
     }
 
     fn add(&mut self, key: BlockKey, block: Bytes, has_reader: bool) {
         self.uses += 1;
         self.cached_bytes += block.len();
+        if !has_reader {
+            self.finished_bytes += block.len();
+        }
         self.by_rank.insert((has_reader, self.uses), key);
         self.blocks.insert(key, (block, (has_reader, self.uses)));
+    }
+
+    /// Returns the block to evict. Finished blocks go first, but the latest keep a quarter of the
+    /// cache: a fetch finds its batch by starting from an index entry before it.
+    fn victim(&self) -> Option<BlockKey> {
+        let oldest =
+            |has_reader| self.by_rank.range((has_reader, 0)..=(has_reader, u64::MAX)).next();
+        let takes_unfinished = self.finished_bytes <= self.cached_bytes / 4;
+        oldest(takes_unfinished).or_else(|| oldest(!takes_unfinished)).map(|(_, key)| *key)
+    }
+}
+
+/// One connection's equal part of the cache, until it is dropped.
+#[derive(Debug)]
+pub struct CacheShare(Arc<BlockCache>);
+
+impl CacheShare {
+    /// Returns how many decoded bytes the connection can rely on between its fetches.
+    pub fn bytes(&self) -> usize {
+        self.0.cached_bytes_max / 4 * 3 / self.0.lock().shares
+    }
+}
+
+impl Drop for CacheShare {
+    fn drop(&mut self) {
+        self.0.lock().shares -= 1;
     }
 }
 
@@ -57,11 +94,17 @@ impl BlockCache {
         }
     }
 
+    /// Registers a connection that replays compressed segments.
+    pub fn share(self: &Arc<Self>) -> CacheShare {
+        self.lock().shares += 1;
+        CacheShare(Arc::clone(self))
+    }
+
     /// Returns a cached block. `has_reader` means that the caller stops within it, and will return.
     pub(crate) fn get(&self, key: BlockKey, has_reader: bool) -> Option<Bytes> {
         let mut state = self.lock();
-        let block = state.remove(key)?;
-        state.add(key, block.clone(), has_reader);
+        let (block, had_reader) = state.remove(key)?;
+        state.add(key, block.clone(), has_reader && had_reader);
         Some(block)
     }
 
@@ -69,7 +112,7 @@ impl BlockCache {
         let mut state = self.lock();
         state.remove(key);
         while state.cached_bytes + block.len() > self.cached_bytes_max
-            && let Some((_, evicted)) = state.by_rank.pop_first()
+            && let Some(evicted) = state.victim()
         {
             state.remove(evicted);
         }

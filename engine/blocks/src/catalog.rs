@@ -68,6 +68,11 @@ impl Catalog {
         })
     }
 
+    /// Returns the base offset of a partition's newest compressed segment.
+    pub fn last_base(&self, dir: &Path) -> Option<Offset> {
+        self.0.get(dir)?.segments.keys().next_back().copied()
+    }
+
     /// Returns whether a segment is compressed.
     pub fn contains(&self, dir: &Path, base: Offset) -> bool {
         self.segments(dir, base..=base).next().is_some()

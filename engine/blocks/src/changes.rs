@@ -5,14 +5,18 @@
 
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use millrace_engine::SpaceReservation;
 use millrace_engine::segment::{file_name, log_name};
 use millrace_io::task::{Io, Priority, Request};
 use millrace_io::{FileRef, IoError, IoErrorKind};
 
-use crate::CompressedName;
-use crate::file::StoredFile;
+use crate::file::{CompressedFile, StoredFile};
 use crate::listing::DUPLICATE_SUFFIX;
 use crate::name::{COMPRESSING_SUFFIX, RESTORING_SUFFIX};
+use crate::{CompressedName, block};
+
+pub(crate) const ENOSPC: IoError = IoError { kind: IoErrorKind::NoSpace, errno: 28 };
 
 /// The pause before a directory is synced again, after descriptors have run out.
 const RETRY_MS: u64 = 100;
@@ -143,12 +147,13 @@ pub(crate) async fn restore(
     segment: &Path,
     name: CompressedName,
     bytes_max: u64,
+    mut space: SpaceReservation,
 ) -> Result<FileRef, ChangeError> {
     let source = StoredFile::open(io, segment, name).await.map_err(ChangeError::Unchanged)?;
     let temporary = segment.with_file_name(file_name(name.base, RESTORING_SUFFIX));
     let target = io.create(temporary.clone()).await.map_err(ChangeError::Unchanged)?;
 
-    if let Err(error) = decompress(io, &source, &target, bytes_max).await {
+    if let Err(error) = decompress(io, &source, &target, bytes_max, &mut space).await {
         let _ = io.remove(temporary).await;
         return Err(ChangeError::Unchanged(error));
     }
@@ -161,31 +166,55 @@ async fn decompress(
     source: &StoredFile,
     target: &FileRef,
     bytes_max: u64,
+    space: &mut SpaceReservation,
 ) -> Result<(), IoError> {
     io.truncate(target, 0).await?;
     for entry in source.table.entries().iter().filter(|entry| entry.original_position < bytes_max) {
         let mut block = source.load(io, *entry, Priority::Foreground).await?;
         block.truncate(usize::try_from(bytes_max - entry.original_position).unwrap_or(usize::MAX));
+        space.check(block.len() as u64).map_err(|_| ENOSPC)?;
+        space.record_written(block.len() as u64);
         io.write_at(target, entry.original_position, block).await?;
     }
     io.sync(target).await
 }
 
-/// Returns whether a segment already has these bytes at `position`.
-pub(crate) async fn contains(
+/// Makes a compressed segment hold `bytes` at `position`, if that needs no space. Returns false if
+/// the segment must be restored first.
+///
+/// A recovery without a checkpoint writes the bytes that are present already. A repair writes whole
+/// blocks, whose encoding has the size and the CRC that the table lists, and is written over the damage.
+pub(crate) async fn write_in_place(
     io: &Io,
-    file: &StoredFile,
+    file: &CompressedFile,
     mut position: u64,
-    mut bytes: &[u8],
+    mut bytes: Bytes,
 ) -> Result<bool, IoError> {
+    let mut repaired = Vec::new();
     while !bytes.is_empty() {
-        let Some(entry) = file.table.find(position) else { return Ok(false) };
-        let block = file.load(io, entry, Priority::Foreground).await?;
-
-        let present = &block[entry.range_of(&(position..position + bytes.len() as u64))];
-        let Some(rest) = bytes.strip_prefix(present) else { return Ok(false) };
-        bytes = rest;
+        let Some(entry) = file.stored.table.find(position) else { return Ok(false) };
+        let range = entry.range_of(&(position..position + bytes.len() as u64));
+        let part = bytes.split_to(range.len());
         position = entry.original_end();
+
+        if file.stored.load(io, entry, Priority::Foreground).await?[range] == part {
+            continue;
+        }
+        match io.compute_with(Priority::Foreground, part, |part| block::encode(&part)).await? {
+            Ok((header, block)) if header == entry.header => {
+                repaired.push((entry.stored_position, block));
+            }
+            Ok(_) | Err(_) => return Ok(false),
+        }
     }
-    Ok(true)
+    if repaired.is_empty() {
+        return Ok(true);
+    }
+
+    let path = file.segment.with_file_name(file.name.to_string());
+    let (target, _) = io.open_for_writing(path).await?;
+    for (stored_position, block) in repaired {
+        io.write_at(&target, stored_position, block.into()).await?;
+    }
+    io.sync(&target).await.map(|()| true)
 }

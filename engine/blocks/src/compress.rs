@@ -2,16 +2,16 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use millrace_engine::scrub::SegmentExtent;
 use millrace_engine::segment::{file_name, log_name};
-use millrace_engine::{DiskBudget, Offset};
+use millrace_engine::{DiskBudget, Offset, Shortfall, SpaceReservation, SpaceUse};
 use millrace_io::reread::exact;
 use millrace_io::task::{Io, Priority};
-use millrace_io::{FileRef, IoError, IoErrorKind, ShardId};
+use millrace_io::{FileRef, IoError, ShardId};
 
 use crate::CompressedName;
 use crate::block::{self, BLOCK_BYTES, EncodeError, Header};
@@ -21,8 +21,6 @@ use crate::table::Table;
 /// This file of a partition has the offsets of its latest segments that did not compress, so that a
 /// restart does not sample them again.
 pub const INCOMPRESSIBLE_FILE: &str = "incompressible-offsets";
-
-const ENOSPC: IoError = IoError { kind: IoErrorKind::NoSpace, errno: 28 };
 
 /// A temporary file that is durable, and has been read back to the bytes of its segment.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +51,9 @@ pub enum CompressError {
     /// The caller has cancelled the job.
     #[error("it has changed")]
     Cancelled,
+    /// The disk's budget has no room for the temporary file.
+    #[error(transparent)]
+    NoRoom(#[from] Shortfall),
 }
 
 /// The compression of one segment. The caller keeps a reference, with which it controls the task.
@@ -62,6 +63,8 @@ pub struct Job {
     extent: SegmentExtent,
     modified_ms: i64,
     budget: Option<(Arc<DiskBudget>, ShardId)>,
+    /// The space of the temporary file, which lasts as long as the job.
+    space: Mutex<SpaceReservation>,
     is_urgent: AtomicBool,
     is_cancelled: AtomicBool,
 }
@@ -79,6 +82,7 @@ impl Job {
             extent,
             modified_ms,
             budget,
+            space: Mutex::new(SpaceReservation::UNLIMITED),
             is_urgent: false.into(),
             is_cancelled: false.into(),
         }
@@ -136,6 +140,10 @@ impl Job {
         let _ = io.remove(self.temporary()).await;
     }
 
+    fn space(&self) -> MutexGuard<'_, SpaceReservation> {
+        self.space.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn temporary(&self) -> PathBuf {
         self.dir.join(file_name(self.extent.base, COMPRESSING_SUFFIX))
     }
@@ -156,6 +164,11 @@ impl Job {
         let Ok(original_bytes @ 1..) = u32::try_from(self.extent.bytes) else {
             return Err(incompressible);
         };
+        if let Some((budget, shard)) = &self.budget {
+            let bytes_max = self.extent.bytes - self.extent.bytes / 8;
+            *self.space() = budget.reserve(*shard, SpaceUse::Temporary, bytes_max)?;
+        }
+
         let (source, _) = io.open(self.dir.join(log_name(self.extent.base))).await?;
         let target = io.create(self.temporary()).await?;
         io.truncate(&target, 0).await?;
@@ -251,12 +264,8 @@ impl Job {
         position: u64,
         bytes: Vec<u8>,
     ) -> Result<(), CompressError> {
-        if let Some((budget, shard)) = &self.budget {
-            if !budget.has_room_for(bytes.len() as u64) {
-                return Err(ENOSPC.into());
-            }
-            budget.record_written(*shard, bytes.len() as u64);
-        }
+        self.space().check(bytes.len() as u64)?;
+        self.space().record_written(bytes.len() as u64);
         Ok(io.write_with(self.priority()?, file, position, bytes.into()).await?)
     }
 }

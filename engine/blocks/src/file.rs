@@ -7,15 +7,15 @@ use bytes::Bytes;
 use millrace_io::task::{Io, Priority};
 use millrace_io::{FileRef, IoError};
 
-use crate::block::{self, Corrupt, Header};
+use crate::block::{self, Header};
 use crate::table::{Entry, Table};
 use crate::{BlockCache, CompressedName};
 
 /// Every write and send tests this bit of a file's id, which is cheaper than a downcast.
 const COMPRESSED_ID_BIT: u64 = 1 << 63;
 
-/// How often a block is decoded again after a panic of its worker thread.
-const DECODE_RETRIES: u32 = 3;
+/// How often the decoding of a block is attempted, if its worker thread panics.
+const DECODE_ATTEMPTS: u32 = 4;
 
 /// The driver's handle of a compressed file, with its table.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl StoredFile {
             let length = entry.header.stored_bytes();
             let stored =
                 io.read_with(read_priority, &self.file, entry.stored_position, length).await?;
-            if let Ok(original) = decode(io, priority, entry.header, stored).await? {
+            if let Some(original) = decode(io, priority, entry.header, stored).await? {
                 return Ok(original.into());
             }
         }
@@ -79,20 +79,26 @@ impl StoredFile {
     }
 }
 
-/// Decodes a block on a worker thread. The log takes an error for a failure of its disk, and stops.
+/// Decodes a block on a worker thread. Returns `None` if the block is corrupt.
+///
+/// A worker that panics is replaced, and the block is decoded again, because the log would take that
+/// error for a failure of its disk.
 async fn decode(
     io: &Io,
     priority: Priority,
     header: Header,
     stored: Bytes,
-) -> Result<Result<Vec<u8>, Corrupt>, IoError> {
-    let run = |(header, stored): (Header, Bytes)| block::decode(header, &stored);
-    for _ in 0..DECODE_RETRIES {
-        if let Ok(decoded) = io.compute_with(priority, (header, stored.clone()), run).await {
-            return Ok(decoded);
+) -> Result<Option<Vec<u8>>, IoError> {
+    let run = |(header, stored): (Header, Bytes)| block::decode(header, &stored).ok();
+
+    let mut attempts = 0;
+    loop {
+        let result = io.compute_with(priority, (header, stored.clone()), run).await;
+        attempts += 1;
+        if result.is_ok() || attempts == DECODE_ATTEMPTS {
+            return result;
         }
     }
-    io.compute_with(priority, (header, stored), run).await
 }
 
 /// The content of a [`FileRef`] that no driver may see.

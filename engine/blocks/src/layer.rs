@@ -4,16 +4,17 @@
 //! could observe it, and later operations on that segment or its directory wait for the change.
 
 mod dispatch;
+mod intent;
 mod outcomes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use millrace_engine::Offset;
 use millrace_engine::segment::log_name;
+use millrace_engine::{DiskBudget, Offset, Shortfall};
 use millrace_io::task::Tasks;
-use millrace_io::{Chunk, CloseReason, Completion, IoError, Mono, Now, Op, Token};
+use millrace_io::{Chunk, CloseReason, Completion, IoError, Mono, Now, Op, ShardId, Token};
 
 use crate::compress::Compressed;
 use crate::file::CompressedFile;
@@ -33,6 +34,13 @@ pub enum Event {
         dir: PathBuf,
         /// The segment's base offset.
         base: Offset,
+    },
+    /// An operation has failed, because the disk has no room for the `.log` file of its segment.
+    NoRoom {
+        /// The partition's directory.
+        dir: PathBuf,
+        /// What the file needs.
+        shortfall: Shortfall,
     },
     /// A segment had two different files, and the unused one now has this path.
     SetAside(PathBuf),
@@ -64,9 +72,12 @@ pub struct SegmentFiles<M> {
     first_log_owner: u32,
 
     cache: Arc<BlockCache>,
+    /// The budget of each log directory, and the shard whose writes it counts.
+    budgets: BTreeMap<PathBuf, (Arc<DiskBudget>, ShardId)>,
     catalog: Catalog,
     open_files: Vec<Weak<CompressedFile>>,
     readers: Readers,
+    decoded_bytes: u64,
     tasks: Tasks<Outcome<M>>,
 
     lookups: BTreeMap<Token, Lookup>,
@@ -93,9 +104,11 @@ impl<M: Send + 'static> SegmentFiles<M> {
             copying_owner,
             first_log_owner,
             cache,
+            budgets: BTreeMap::new(),
             catalog: Catalog::default(),
             open_files: Vec::new(),
             readers: Readers::default(),
+            decoded_bytes: 0,
             tasks: Tasks::new(owner),
             lookups: BTreeMap::new(),
             changing: Vec::new(),
@@ -104,6 +117,21 @@ impl<M: Send + 'static> SegmentFiles<M> {
             events: VecDeque::new(),
             deadline: None,
         }
+    }
+
+    /// Makes the segments of a log directory reserve their space before they are restored.
+    pub fn set_disk_budget(&mut self, log_dir: PathBuf, budget: Arc<DiskBudget>, shard: ShardId) {
+        self.budgets.insert(log_dir, (budget, shard));
+    }
+
+    /// Returns how much this shard has decoded for readers so far.
+    pub const fn decoded_bytes(&self) -> u64 {
+        self.decoded_bytes
+    }
+
+    /// Returns the node's cache of decoded blocks.
+    pub const fn cache(&self) -> &Arc<BlockCache> {
+        &self.cache
     }
 
     /// Returns the compressed segments. A partition's are known once its log has listed them.
@@ -156,7 +184,6 @@ impl<M: Send + 'static> SegmentFiles<M> {
     /// Returns whether a completion of the driver must go to [`Self::on_completion`].
     #[inline]
     pub fn intercepts(&self, completion: &Completion<M>) -> bool {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "no other completion concerns a file")]
         match completion {
             Completion::Opened { token, .. } | Completion::Listed { token, .. } => {
                 token.owner == self.owner || self.lookups.contains_key(token)
@@ -169,7 +196,14 @@ impl<M: Send + 'static> SegmentFiles<M> {
             | Completion::Closed { socket, reason: CloseReason::Error(_) } => {
                 self.readers.is_sending(*socket)
             }
-            _ => false,
+            Completion::Closed { reason: CloseReason::Eof, .. }
+            | Completion::Stored { .. }
+            | Completion::Connected { .. }
+            | Completion::Accepted { .. }
+            | Completion::Received { .. }
+            | Completion::Filled { .. }
+            | Completion::MessageBatch { .. }
+            | Completion::Stop => false,
         }
     }
 
@@ -177,7 +211,6 @@ impl<M: Send + 'static> SegmentFiles<M> {
     pub fn on_completion(&mut self, completion: Completion<M>) {
         self.deadline = Some(Mono(0));
 
-        #[expect(clippy::wildcard_enum_match_arm, reason = "all others belong to the tasks")]
         match completion {
             Completion::Sent { socket } => {
                 self.readers.continue_send(socket, None, &mut self.output);
@@ -190,7 +223,18 @@ impl<M: Send + 'static> SegmentFiles<M> {
             Completion::Opened { token, .. } if token.owner != self.owner => {
                 self.end_lookup(token, completion);
             }
-            _ => self.tasks.on_completion(completion),
+            Completion::Opened { .. }
+            | Completion::Read { .. }
+            | Completion::Wrote { .. }
+            | Completion::Done { .. }
+            | Completion::Computed { .. } => self.tasks.on_completion(completion),
+            Completion::Stored { .. }
+            | Completion::Connected { .. }
+            | Completion::Accepted { .. }
+            | Completion::Received { .. }
+            | Completion::Filled { .. }
+            | Completion::MessageBatch { .. }
+            | Completion::Stop => self.output.completions.push_back(completion),
         }
     }
 
@@ -245,7 +289,6 @@ impl<M: Send + 'static> SegmentFiles<M> {
 #[inline(always)]
 #[expect(clippy::inline_always, reason = "every operation passes it")]
 pub fn is_routine<M>(op: &Op<M>) -> bool {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all others are rare, and are examined")]
     match op {
         Op::Send { chunks, .. } => !chunks.iter().any(is_compressed_range),
         Op::Write { file, .. } | Op::Sync { file, .. } | Op::Prefetch { file, .. } => {
@@ -256,7 +299,31 @@ pub fn is_routine<M>(op: &Op<M>) -> bool {
         | Op::ReceiveInto { .. }
         | Op::LimitSocket { .. }
         | Op::MessageBatch { .. } => true,
-        _ => false,
+        Op::Open { .. }
+        | Op::Read { .. }
+        | Op::ReadBulk { .. }
+        | Op::WriteBulk { .. }
+        | Op::ComputeBulk { .. }
+        | Op::ReadBackground { .. }
+        | Op::WriteBackground { .. }
+        | Op::Writeback { .. }
+        | Op::DropCache { .. }
+        | Op::Allocate { .. }
+        | Op::Truncate { .. }
+        | Op::ReadWhole { .. }
+        | Op::WriteWhole { .. }
+        | Op::Rename { .. }
+        | Op::Remove { .. }
+        | Op::Touch { .. }
+        | Op::MakeDir { .. }
+        | Op::SyncDir { .. }
+        | Op::List { .. }
+        | Op::Compute { .. }
+        | Op::ComputeOffloaded { .. }
+        | Op::Store { .. }
+        | Op::Connect { .. }
+        | Op::Close { .. }
+        | Op::HandOver { .. } => false,
     }
 }
 

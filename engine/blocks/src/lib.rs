@@ -29,7 +29,7 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 
-pub use cache::BlockCache;
+pub use cache::{BlockCache, CacheShare};
 pub use catalog::{Catalog, Sizes};
 pub use layer::{Event, SegmentFiles, is_routine};
 pub use name::{COMPRESSING_SUFFIX, CompressedName, RESTORING_SUFFIX};

@@ -103,8 +103,7 @@ pub(super) fn compaction_groups(
     disk: DiskUsage,
 ) -> Vec<Vec<Offset>> {
     // A group frees its space only once all of its output is written.
-    let room = if disk.total_bytes == 0 { u64::MAX } else { disk.free_bytes / 2 };
-    let bytes_max = room.min(config.segment_bytes.into());
+    let bytes_max = (disk.temporary_bytes_max() / 2).min(config.segment_bytes.into());
 
     let mut groups: Vec<Vec<Offset>> = Vec::new();
     let mut group_base = Offset(0);

@@ -96,6 +96,10 @@ impl Compaction {
         self.is_cancelled = true;
     }
 
+    pub(crate) fn output_bytes(&self) -> u64 {
+        self.target.as_ref().map_or(0, |target| target.segment.bytes)
+    }
+
     /// Takes the next step, unless an operation is in flight.
     pub(crate) fn maybe_advance<M>(
         &mut self,

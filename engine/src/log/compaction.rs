@@ -79,6 +79,11 @@ impl Log {
         self.compaction.is_some()
     }
 
+    /// Returns the size of the segment that the compaction is writing.
+    pub fn compaction_output_bytes(&self) -> u64 {
+        self.compaction.as_ref().map_or(0, |run| run.output_bytes())
+    }
+
     /// Resumes a compaction after loading the aborted transactions has succeeded or failed.
     pub(crate) fn on_aborted_loaded<M>(
         &mut self,

@@ -1,9 +1,23 @@
 //! Describes the written parts of segments to the scrub and to segment compression.
 
+use millrace_io::Now;
+
 use crate::Offset;
 use crate::log::{Log, MoveState};
 use crate::scrub::SegmentExtent;
 use crate::segment::LazyFile;
+
+/// The size and the age of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SegmentAge {
+    /// The length of its file.
+    pub bytes: u64,
+    /// The time since its last write, in milliseconds.
+    pub idle_ms: u64,
+    /// The time from its first timestamp to its largest one, in milliseconds.
+    pub span_ms: u64,
+}
 
 impl Log {
     /// Returns the written part of the first segment that ends after `offset`.
@@ -44,6 +58,19 @@ impl Log {
             && self.move_state == MoveState::No
             && self.compaction.is_none();
         is_settled.then_some(segment.touched_ms)
+    }
+
+    /// Describes the active segment, unless it is empty.
+    pub fn active_age(&self, now: Now) -> Option<SegmentAge> {
+        let active = self.segments.last().filter(|active| self.is_running() && active.bytes > 0)?;
+        let since = |from: i64, to: i64| u64::try_from(to.saturating_sub(from)).unwrap_or(0);
+        let first_ms = active.first_timestamp().filter(|first| *first >= 0);
+
+        Some(SegmentAge {
+            bytes: active.bytes,
+            idle_ms: since(active.touched_ms, now.wall.0),
+            span_ms: first_ms.map_or(0, |first| since(first, active.newest_ms(i64::MAX))),
+        })
     }
 
     /// Closes the replaced file of a settled segment, which frees its disk space.

@@ -19,11 +19,9 @@ use millrace_io::{IoError, IoErrorKind, Now, Op};
 use crate::Offset;
 use crate::event::{AppendError, DeletionCause, LogEvent};
 use crate::in_flight::Pending;
-use crate::log::append::storage::Storage;
-use crate::log::roll::tip::Tip;
 use crate::log::snapshots::SnapshotRetry;
 use crate::log::{Log, Phase};
-use crate::segment::{DeletionMode, LOST_SUFFIX, LazyFile, START_SUFFIX, Segment, file_name};
+use crate::segment::{DeletionMode, LOST_SUFFIX, START_SUFFIX, Segment, file_name};
 
 /// The maximum number of segments deleted per retention check. The next check continues.
 pub const RETENTION_SEGMENTS_MAX: usize = 1024;
@@ -252,12 +250,7 @@ impl Log {
     /// Rolls to an empty segment so that the active one can be deleted. Returns false if it is in
     /// use.
     pub(super) fn maybe_roll_for_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
-        let is_quiet = self.appender.is_idle()
-            && !self.next_segment.is_pending()
-            && matches!(self.storage, Storage::Healthy | Storage::Full { .. })
-            && !matches!(self.segments.active().file, LazyFile::Opening)
-            && self.offsets.log_end() == self.offsets.written();
-        if !is_quiet {
+        if !self.is_between_appends() {
             return false;
         }
         if !self.ensure_wal_writes_synced() {
@@ -265,14 +258,7 @@ impl Log {
             return false;
         }
 
-        self.segments.push(Segment::empty(self.offsets.log_end(), now.wall.0));
-        self.tip = Tip::of(self.segments.active());
-        self.pacing.on_switched();
-        self.reader.forget_recent();
-
-        self.open_segment(self.segments.active_index(), ops);
-        self.sync.mark_directory_dirty();
-        self.write_snapshot(self.offsets.log_end(), ops);
+        self.begin_empty_segment(now, ops);
         true
     }
 

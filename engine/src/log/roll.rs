@@ -22,10 +22,11 @@ use millrace_io::{FileRef, IoError, IoErrorKind, Now, Op};
 use crate::Offset;
 use crate::config::Durability;
 use crate::in_flight::{Pending, is_transient};
-use crate::log::Log;
 use crate::log::append::space::SPACE_RETRY_MS;
 use crate::log::append::storage::Storage;
 use crate::log::roll::next::NextSegment;
+use crate::log::roll::tip::Tip;
+use crate::log::{Log, MoveState};
 use crate::segment::{LazyFile, Segment};
 
 pub use crate::log::append::pacing::INDEX_FLUSH_BYTES;
@@ -112,6 +113,48 @@ impl Log {
         self.sync.request();
         self.write_snapshot(base, ops);
         true
+    }
+
+    /// Closes the active segment without waiting for an append. Returns false if it is empty or in use.
+    pub fn try_roll<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) -> bool {
+        let may_roll = self.is_running()
+            && !self.is_being_truncated()
+            && self.move_state == MoveState::No
+            && self.segments.active().bytes > 0
+            && matches!(self.storage, Storage::Healthy)
+            && self.is_between_appends()
+            && self.ensure_wal_writes_synced();
+        if !may_roll {
+            return false;
+        }
+
+        let base = self.segments.active().base_offset;
+        self.seal_active(ops);
+        self.begin_empty_segment(now, ops);
+        self.maybe_trim(base, ops);
+        self.sync.request();
+        true
+    }
+
+    /// Whether all appends are written, and no roll has begun.
+    pub(super) fn is_between_appends(&self) -> bool {
+        self.appender.is_idle()
+            && !self.next_segment.is_pending()
+            && matches!(self.storage, Storage::Healthy | Storage::Full { .. })
+            && !matches!(self.segments.active().file, LazyFile::Opening)
+            && self.offsets.log_end() == self.offsets.written()
+    }
+
+    /// Makes a new segment at the log end the active one.
+    pub(super) fn begin_empty_segment<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        self.segments.push(Segment::empty(self.offsets.log_end(), now.wall.0));
+        self.tip = Tip::of(self.segments.active());
+        self.pacing.on_switched();
+        self.reader.forget_recent();
+
+        self.open_segment(self.segments.active_index(), ops);
+        self.sync.mark_directory_dirty();
+        self.write_snapshot(self.offsets.log_end(), ops);
     }
 
     /// Seals the active segment: completes its indexes and frees its preallocated blocks.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, mpsc};
 
 use millrace_engine::{
-    AppendError, DiskBudget, Eviction, LogConfig, Offset, RebuildRefusal, SpaceLevel,
+    AppendError, DiskBudget, Eviction, LogConfig, Offset, RebuildRefusal, SpaceLevel, SpaceUse,
 };
 use millrace_io::ShardId;
 
@@ -122,4 +122,41 @@ fn rebuilds_are_admitted_a_few_at_a_time_and_only_if_they_fit() {
 
     drop(first);
     assert!(budget.begin_rebuild(12 * MIB).is_ok());
+}
+
+#[test]
+fn jobs_that_add_data_share_one_budget_and_give_way_to_producers() {
+    let budget = budget(30 * MIB);
+    let reserve = |mib| budget.reserve(ShardId(0), SpaceUse::Growth, mib * MIB);
+    let mut first = reserve(12).unwrap();
+    assert_eq!(reserve(12).unwrap_err().available_bytes, 10 * MIB);
+    assert_eq!(budget.begin_rebuild(12 * MIB).err(), Some(RebuildRefusal::NoSpace));
+
+    first.record_written(10 * MIB);
+    assert!(first.check(12 * MIB).is_ok() && first.check(13 * MIB).is_err());
+    budget.measure(|| Some((TOTAL, 9 * MIB)));
+    assert!(first.check(2 * MIB).is_err(), "producers have taken the space");
+
+    drop(first);
+    assert!(reserve(1).is_ok());
+}
+
+#[test]
+fn work_that_frees_space_runs_on_any_disk_and_leaves_producers_theirs() {
+    for (free_bytes, temporary_bytes) in
+        [(30 * MIB, 13 * MIB), (5 * MIB, 2 * MIB), (3 * MIB, 2 * MIB), (MIB, 0)]
+    {
+        let budget = budget(free_bytes);
+        let level = budget.usage().level;
+        let _all = budget.reserve(ShardId(0), SpaceUse::Growth, budget.usage().growth_bytes_max());
+
+        let mut job = budget.reserve(ShardId(1), SpaceUse::Temporary, 1 << 40).unwrap();
+        assert!(job.check(temporary_bytes).is_ok() && job.check(temporary_bytes + 1).is_err());
+        job.record_written(temporary_bytes);
+
+        budget.measure(|| Some((TOTAL, free_bytes - temporary_bytes)));
+        assert_eq!(budget.usage().level, level);
+        let outcome = rig_on(&budget, 2, LogConfig::default()).append(&batch(1, 10, 0));
+        assert_eq!(outcome.is_ok(), level != SpaceLevel::Full);
+    }
 }

@@ -145,7 +145,7 @@ checks! {
         "A log directory is offline.",
         "Read the broker's log, repair or replace the disk, and restart the broker.";
     DiskFull "disk-full" Error Cluster,
-        "A disk is full or about to be, so writes fail.",
+        "A disk is full or about to be. Writes fail unless other replicas can take over.",
         FREE_SPACE;
     DiskLow "disk-low" Warning Cluster,
         "A disk has less than 10% free.",

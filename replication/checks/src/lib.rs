@@ -14,6 +14,7 @@ pub mod node;
 pub mod racks;
 pub mod rules;
 pub mod savings;
+pub mod storage;
 
 pub use any::AnyCheck;
 pub use catalog::{Check, Scope, Severity};

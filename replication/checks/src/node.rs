@@ -12,4 +12,14 @@ checks! {
          disk deletes no records for a replica that has not been in sync on it.",
         "Check that the right disk is mounted. Enlarge or free it, use `millrace partition move`, \
          or give up the oldest records with `millrace topic trim`.";
+    WorkAwaitsRoom "work-awaits-room" Warning Node,
+        "A compaction, a compression, a repair, a move or a mirror waits, because it would take the \
+         space that producers need. It continues by itself when there is room.",
+        "Enlarge or free the disk, use `millrace partition move`, or give up the oldest records \
+         with `millrace topic trim`.";
+    OriginalsExceedDisk "originals-exceed-disk" Warning Node,
+        "Topics have compressed segments, but no longer compress. Their original bytes exceed the \
+         disk, so an equal disk could not replace it.",
+        "Set millrace.segment.compression=zstd again without cleanup.policy=compact, or give up \
+         the oldest records with `millrace topic trim`.";
 }

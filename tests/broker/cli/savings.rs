@@ -96,7 +96,31 @@ fn describe_and_the_page_show_the_saving_and_retention_counts_original_bytes() {
     assert_eq!(broker.query("topic describe t")[0]["partitions"][0]["saved_bytes"], saved);
     assert!(broker.ok(&["topic", "describe", "t"], b"").contains("(compression saves "));
 
+    wait_until("describe has the stages", || {
+        broker.query("topic describe t")[0]["compression"]["compressed_bytes"] == original
+    });
+    let described = broker.ok(&["topic", "describe", "t"], b"");
+    assert!(described.contains(" in open segments\nkept: "), "{described}");
+    let page = broker.rows("topics?topic=t");
+    assert!(page[0]["compression"].as_str().unwrap().starts_with("2 MB compressed"), "{page:?}");
+    assert!(page[0]["retention"].is_string());
+
     // The files are smaller than this limit, but their records are not.
     let output = broker.run(&["topic", "alter", "t", "--set", "retention.bytes=900000"], b"");
     assert!(text(&output.stderr).contains("it now deletes up to"), "{output:?}");
+}
+
+#[test]
+fn describe_names_the_limit_that_decides_at_the_present_rate() {
+    let broker = start();
+    broker.query("topic create t -c retention.ms=3600000");
+    let retention = || broker.query("topic describe t")[0]["retention"].clone();
+    wait_until("the time decides", || retention()["seconds"] == 3_600);
+    assert_eq!(retention()["limit"], "retention.ms");
+
+    broker.query("topic alter t --set retention.bytes=10000");
+    wait_until("the size decides", || {
+        broker.connect().append("t", 0, batch(ProducerStamp::default(), (0..50).map(line)));
+        retention()["limit"] == "retention.bytes"
+    });
 }

@@ -71,8 +71,13 @@ pub(super) fn topics(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
         |(topic, _)| &topic.name,
         &figure_columns(),
         |(topic, _)| {
+            // Finding these takes a pass over all figures, so only the page of one topic has them.
+            let storage = query.topic.as_ref().map(|_| snapshot.storage(topic)).unwrap_or_default();
+            let megabytes = |bytes: u64| format!("{} MB", bytes.div_ceil(1_000_000));
             json!({
                 "topic": &*topic.name,
+                "compression": storage.describe_compression(megabytes),
+                "retention": storage.retention.map(|retention| retention.to_string()),
                 "internal": is_internal_topic(&topic.name),
                 "replication_factor": topic.partitions().map(Partition::replication_factor).min(),
             })

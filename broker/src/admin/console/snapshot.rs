@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use millrace_checks::storage::TopicStorage;
 use millrace_net::messages::api_versions::{CommitReport, GroupLagReport, NodeReport};
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Partition, Topic};
@@ -168,6 +169,14 @@ impl Snapshot {
                 Ok(report) => !report.is_serving,
                 Err(missing) => matches!(missing, Missing::Unreachable(_)),
             })
+    }
+
+    /// Returns how far a topic is compressed, and how long it is kept.
+    pub(super) fn storage(&self, topic: &Topic) -> TopicStorage {
+        let figures = received(&self.reports).flat_map(|(node, report)| {
+            report.balancer.iter().map(move |figure| (node.0, figure.name.as_str(), figure.value))
+        });
+        TopicStorage::of(&topic.name, figures)
     }
 
     /// Returns what the compressed segments of a replica save, as far as its node has reported it.

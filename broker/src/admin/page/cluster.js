@@ -98,6 +98,7 @@ const CLUSTER_VIEWS = {
   partitions: () => ['', unhealthyList(20), partitionList('All partitions', { sort: 'bytes_in_per_second' }, 'Filter by topic')],
   groups: () => ['', groupList({}, GROUP_FIGURES, 'Filter by name')],
   topic: ({ topic }) => ['Topic ' + topic, ...figures(TOPIC_FIGURES, () => first('topics', { topic })),
+    list('Storage', 'topics', { topic }, [words('Kept', 'retention'), words('Compression', 'compression')], 'The topic does not exist.'),
     partitionList('Partitions', { topic, limit: 20 }), groupList({ topic }, GROUP_FIGURES),
     settingList({ topic, limit: 10 }), eventList({ topic, limit: 10 })],
   group: ({ group }) => ['Group ' + group, tiles(async () => asTiles(GROUP_FIGURES, await first('groups', { group }))),

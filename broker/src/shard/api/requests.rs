@@ -11,7 +11,7 @@ use millrace_io::ticket::Ticket;
 use millrace_io::{Chunk, Mono, ShardId};
 
 use crate::shard::api::audit::is_audited;
-use crate::shard::api::handlers::fetch::SESSION_SWEEP_TIMER;
+use crate::shard::api::handlers::fetch::{REPLAY_SWEEP_TIMER, SESSION_SWEEP_TIMER};
 use crate::shard::api::handlers::produce::deferred::VALIDATION_TIMER;
 use crate::shard::api::{Handler, handlers};
 use crate::shard::context::{
@@ -133,6 +133,7 @@ impl Handler<'_> {
             }
             None if key == VALIDATION_TIMER => self.validate_deferred(),
             None if key == SESSION_SWEEP_TIMER => self.sweep_sessions(),
+            None if key == REPLAY_SWEEP_TIMER => self.sweep_replays(),
             _ => {}
         }
     }

@@ -1,10 +1,10 @@
 //! Gives each turn the time that the node believes ([`crate::shared::clock`]).
 
-use millrace_io::{Mono, Now, ShardId, WallMs};
+use millrace_io::{Mono, Now, Op, ShardId, Token, WallMs};
 use millrace_replication::BrokerId;
 
-use crate::shard::context::{Context, Phase};
-use crate::shared::clock::{NodeTime, OtherBrokers, Trust, offset_ms};
+use crate::shard::context::{CLOCK_OWNER, Context, Phase};
+use crate::shared::clock::{NodeTime, OtherBrokers, STEP_FILE, Trust, offset_ms};
 
 /// A shard evaluates the clocks again after this many milliseconds, or after a step of that size.
 const REFRESH_MS: u64 = 1_000;
@@ -17,10 +17,13 @@ pub(super) struct ShardClock {
     system_offset_ms: i64,
     time: NodeTime,
     valid_until: Mono,
+    /// The record of a step that this shard has noticed, and must store.
+    unstored_step: Option<String>,
 }
 
 impl Context {
-    /// Sets the time of a turn from the system's clocks. Returns whether [`Self::may_expire`] has changed.
+    /// Sets the time of a turn from the system's clocks. Returns whether [`Self::may_expire`] has
+    /// changed, or [`Self::store_clock_step`] must be called.
     #[inline]
     pub(crate) fn set_time(&mut self, system: Now) -> bool {
         let is_outdated = system.mono >= self.clock.valid_until
@@ -56,8 +59,23 @@ impl Context {
             system_offset_ms: offset_ms(system),
             time,
             valid_until: system.mono.plus_ms(REFRESH_MS),
+            unstored_step: self.setup.shared.limits.clocks.take_unstored_step(),
         };
-        self.may_expire() != could_expire
+        self.may_expire() != could_expire || self.clock.unstored_step.is_some()
+    }
+
+    #[cold]
+    pub(crate) fn store_clock_step(&mut self) {
+        if let Some(content) = self.clock.unstored_step.take()
+            && let Some(dir) = self.online_log_dirs().next()
+            && self.is_serving()
+        {
+            self.ops.push(Op::WriteWhole {
+                token: Token { owner: CLOCK_OWNER, seq: 0 },
+                path: self.setup.log_dirs[dir].path.join(STEP_FILE),
+                content: content.into(),
+            });
+        }
     }
 
     /// Whether the time is certain enough to delete anything because of its age.

@@ -197,6 +197,8 @@ pub(crate) struct PartitionRead {
     pub is_repeated: bool,
     /// A broker in the consumer's rack, if the consumer may be redirected to a replica there.
     pub nearby_broker: BrokerId,
+    /// False if a read of a compressed segment is to be deferred.
+    pub may_decode: bool,
 }
 
 impl PartitionRead {
@@ -212,6 +214,7 @@ impl PartitionRead {
             follower: None,
             is_repeated: false,
             nearby_broker: BrokerId::NONE,
+            may_decode: true,
         }
     }
 }
@@ -290,6 +293,8 @@ pub(crate) struct ReadDone {
     pub redirect: Option<ReadRedirect>,
     /// True if the reader has all records that it may read.
     pub is_at_end: bool,
+    /// True if there are records, which are compressed and were not read.
+    pub is_deferred: bool,
     /// True if the records are compacted, but no deletion from the read offset on has expired.
     pub has_all_deletions: bool,
     /// A small number that no other replica on this node has now.

@@ -9,6 +9,8 @@ pub(crate) const SEGMENT_FILES_OWNER: u32 = LOG_OWNER_BASE - 1;
 pub(crate) const COMPRESSOR_OWNER: u32 = LOG_OWNER_BASE - 2;
 /// The owner of the disks' histories. The sequence number is the index of the log directory.
 pub(crate) const SPACE_OWNER: u32 = LOG_OWNER_BASE - 3;
+/// The owner of the writes that store a step of the clock. Their results are ignored.
+pub(crate) const CLOCK_OWNER: u32 = LOG_OWNER_BASE - 4;
 
 /// Defines [`TokenOwner`] together with the list that maps an id back to its variant.
 macro_rules! token_owners {

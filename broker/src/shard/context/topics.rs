@@ -26,6 +26,8 @@ pub(crate) struct TopicInfo {
     pub merge_ms: u64,
     /// `millrace.segment.compression.lag.ms`, if closed segments are compressed.
     pub compression_lag_ms: Option<u64>,
+    /// Whether compression may close a segment before `segment.ms`.
+    pub closes_early: bool,
     /// `min.insync.replicas`.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`.
@@ -113,6 +115,7 @@ impl Topics {
             rules,
             merge_ms: config.merge_ms,
             compression_lag_ms: config.compression_lag_ms,
+            closes_early: config.closes_early,
             min_isr: config.min_isr,
             allows_unclean_election: config.allows_unclean_election,
             log_config: Arc::new(config.log),

@@ -14,6 +14,7 @@ use crate::shard::lifecycle::dirs::DirScan;
 use crate::shard::lifecycle::errors::{StartError, optional};
 use crate::shard::lifecycle::membership::check_static_voters;
 use crate::shard::metadata::snapshot;
+use crate::shared::clock::STEP_FILE;
 
 /// The size limit of a text file. It allows for the offsets of several hundred thousand partitions.
 pub(super) const TEXT_BYTES_MAX: u32 = 64 << 20;
@@ -67,6 +68,7 @@ pub(super) async fn load_files(
     files: MetadataFiles,
 ) -> Result<Box<Loaded>, StartError> {
     let mut checkpoint_reads = Vec::new();
+    let mut step_reads = Vec::new();
     for dir in usable {
         // A separate metadata directory has no checkpoints.
         let Some(names) = on_disk.names.get(dir) else { continue };
@@ -74,6 +76,8 @@ pub(super) async fn load_files(
             if let Some(shard) = checkpointed_shard(name) {
                 let path = setup.dir(dir).path.join(name);
                 checkpoint_reads.push((dir, shard, io.read_whole(path, ARCHIVE_BYTES_MAX)));
+            } else if name == STEP_FILE {
+                step_reads.push(io.read_whole(setup.dir(dir).path.join(name), TEXT_BYTES_MAX));
             }
         }
     }
@@ -86,6 +90,10 @@ pub(super) async fn load_files(
         let path = metadata_dir.path.join(METADATA_DIRECTORY).join(&name);
         (end, name, io.read_whole(path, ARCHIVE_BYTES_MAX))
     });
+
+    for read in step_reads {
+        setup.shared.limits.clocks.restore_step(&read.await.unwrap_or_default());
+    }
 
     let mut loaded = Box::new(Loaded { on_disk, bootstrap: None, election: None, snapshot: None });
     for (dir, shard, read) in checkpoint_reads {

@@ -31,8 +31,13 @@ pub(super) struct Balancing {
 }
 
 impl Balancing {
-    pub(super) fn for_heartbeat(&mut self) -> Bytes {
-        std::mem::take(&mut self.unsent)
+    /// Returns the balancer's report, or else that of compressed segments, which shares its field.
+    pub(super) fn for_heartbeat(&mut self, cx: &Context) -> Bytes {
+        if self.unsent.is_empty() {
+            cx.setup.shared.limits.savings.take_report(cx.now.mono)
+        } else {
+            std::mem::take(&mut self.unsent)
+        }
     }
 }
 
@@ -135,6 +140,13 @@ impl MetadataMut<'_> {
     }
 
     pub(super) fn on_load_report(&mut self, broker: BrokerId, epoch: i64, report: Bytes) {
+        let savings = &self.cx.setup.shared.limits.savings;
+        if self.cx.image.broker(broker).is_some()
+            && savings.on_report(self.cx.now.mono, broker, &report)
+        {
+            return;
+        }
+
         if let Some(controller) = &mut self.state.controller {
             controller.on_load_report(self.cx.now, broker, epoch, report);
         }

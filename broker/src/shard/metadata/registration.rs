@@ -181,7 +181,7 @@ impl MetadataMut<'_> {
             want_shut_down: member.phase == Phase::Leaving,
             offline_log_dirs: member.lost_dirs.clone(),
             cordoned_log_dirs: cordoned_ids(self.cx),
-            load_report: self.state.balancing.for_heartbeat(),
+            load_report: self.state.balancing.for_heartbeat(self.cx),
             replica_states: self.state.collected.for_heartbeat(),
             is_sick: health.is_sick,
             unreachable_brokers: health.unreachable.iter().map(|broker| broker.0).collect(),

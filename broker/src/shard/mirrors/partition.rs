@@ -32,6 +32,7 @@ use crate::shard::context::{
 use crate::shard::mirrors::env::{Env, Pending};
 use crate::shard::mirrors::seal::Seal;
 use crate::shard::mirrors::source::Source;
+use crate::shard::replicas::copies::MirrorDelay;
 use crate::shard::replicas::valid_batches;
 
 /// The first pause after an error, and how often it doubles.
@@ -110,6 +111,8 @@ pub(super) struct Mirrored {
     errors: u32,
     retry_at: Mono,
     blocked_since: Option<Mono>,
+    /// Whether the disk has no room for the source's next records.
+    lacks_room: bool,
     awaited_epoch: Option<i32>,
     /// The next fetch waits until the high watermark is here, so two responses overlap at most.
     gate: i64,
@@ -152,6 +155,7 @@ impl Mirrored {
             errors: 0,
             retry_at: now,
             blocked_since: None,
+            lacks_room: false,
             awaited_epoch: None,
             gate: 0,
             source_start: 0,
@@ -313,7 +317,15 @@ impl Mirrored {
             State::Copying if high_watermark < self.gate.min(end) => {
                 return Want::Replication(self.changed_at);
             }
-            State::Copying => (end, -1),
+            State::Copying => {
+                let delay =
+                    if has_all { None } else { env.replicas.delays_mirror(env.cx, self.id) };
+                self.lacks_room = delay == Some(MirrorDelay::Space);
+                if delay.is_some() {
+                    return Want::Nothing;
+                }
+                (end, -1)
+            }
         };
 
         self.blocked_since = None;
@@ -480,6 +492,14 @@ impl Mirrored {
             self.awaited_epoch =
                 new_batches.drain(first_held..).map(|batch| batch.header.leader_epoch.0).max();
         }
+        // The rest is fetched again when the disk has room for it.
+        let copied = env.replicas.partitions().get(self.id);
+        let mut room = copied.map_or(0, |partition| partition.copy_room(env.cx));
+        new_batches.retain(|batch| {
+            let fits = room > 0;
+            room = room.saturating_sub(batch.bytes.len() as u64);
+            fits
+        });
         if new_batches.is_empty() {
             return;
         }
@@ -653,6 +673,8 @@ impl Mirrored {
             self.starved_since.is_some_and(|since| since.plus_ms(BLOCKED_MS_MAX) < now);
         let stall = if is_starved {
             Some("the source reports more records, but returns none")
+        } else if is_blocked && self.lacks_room {
+            Some("its disk in this cluster has no room for more records")
         } else if is_blocked && !is_replicated {
             Some("its log in this cluster is offline, or lacks in-sync replicas")
         } else {

@@ -1,18 +1,21 @@
-//! Decides whether a disk counts for a replica, and whether a replica that catches up waits for room.
+//! Decides how much a *copy* may append: a follower outside the ISR, or a mirrored partition.
+//!
+//! A copy takes only the space that the disk's budget has for background work. If its topic compresses,
+//! it also needs a credit, so that its original bytes wait for their compression in a small part of that.
 
 use std::sync::Arc;
 
-use millrace_engine::SpaceLevel;
+use millrace_engine::{Shortfall, SpaceLevel, SpaceUse};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use tracing::warn;
 
 use crate::logging::target;
 use crate::metrics::disks::WaitingCopy;
-use crate::shard::context::Context;
+use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::sizes;
-use crate::shard::replicas::{Compression, Partition};
+use crate::shard::replicas::{Compression, LogNotice, Partition, Replicas};
 use crate::shared::limits::{OwnLimit, Room};
 
 /// Why a replica that catches up does not fetch.
@@ -26,15 +29,65 @@ pub(crate) enum Wait {
     Retention,
 }
 
+/// The original bytes that copies may append before their compression is checked again, by log directory.
+#[derive(Debug, Default)]
+pub(super) struct CopyCredits(Vec<u64>);
+
+impl CopyCredits {
+    /// Whether a replica must wait until more of the disk's closed segments are compressed.
+    #[inline]
+    pub(super) fn must_wait(&self, cx: &Context, partition: &Partition) -> bool {
+        partition.findings.compression != Compression::Off
+            && self.0.get(partition.log_dir) == Some(&0)
+            && partition.is_copy(cx)
+    }
+
+    /// Counts what a copy has appended. Returns true if that has used up the credit.
+    pub(super) fn spend(&mut self, partition: &Partition, bytes: u64) -> bool {
+        let credit = self.0.get_mut(partition.log_dir);
+        let is_counted = partition.findings.compression != Compression::Off;
+        let Some(credit) = credit.filter(|credit| is_counted && **credit > 0) else { return false };
+
+        *credit = credit.saturating_sub(bytes);
+        *credit == 0
+    }
+}
+
+impl Replicas {
+    pub(crate) fn set_copy_credits(&mut self, credits: Vec<u64>) {
+        self.copy_credits.0 = credits;
+    }
+
+    /// Whether a mirror must not fetch more of a partition yet.
+    pub(crate) fn delays_mirror(&mut self, cx: &Context, id: PartitionId) -> Option<MirrorDelay> {
+        let partition = self.partitions.get(id)?;
+        if self.copy_credits.must_wait(cx, partition) {
+            return Some(MirrorDelay::Compression);
+        }
+
+        // Any room admits the next batch.
+        let shortfall = Shortfall::check(1, partition.copy_room(cx)).err()?;
+        self.events.push_back(LogNotice::MirrorPaused(id, shortfall).into());
+        Some(MirrorDelay::Space)
+    }
+}
+
+/// What a mirrored partition waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MirrorDelay {
+    Compression,
+    Space,
+}
+
 /// Returns how much a move may add to a log directory before retention by disk would delete records.
 pub(crate) fn room_for_moves(cx: &Context, dir: usize) -> u64 {
     cx.disk_budgets.get(dir).map_or(u64::MAX, |budget| Room::for_moves(budget))
 }
 
-/// Publishes a shard's waiting copies, and logs when there are more.
+/// Publishes a shard's waiting copies, and logs when the first ones begin to wait.
 pub(crate) fn publish_waiting_copies(cx: &Context, copies: Vec<WaitingCopy>) {
     let count = copies.len() as u64;
-    if count > cx.counters.copies_awaiting_room.get() {
+    if count > 0 && cx.counters.copies_awaiting_room.get() == 0 {
         warn!(
             target: target::REPLICATION,
             event = "copy_awaits_room",
@@ -56,6 +109,41 @@ impl Partition {
 
     pub(crate) fn is_on_disk_of(&self, cx: &Context, dir: usize) -> bool {
         Arc::ptr_eq(&cx.disk_budgets[self.log_dir], &cx.disk_budgets[dir])
+    }
+
+    /// Whether the replica's appends are background work.
+    pub(crate) fn is_copy(&self, cx: &Context) -> bool {
+        self.is_outside_isr(cx) || self.log.spec().config.is_mirrored && self.is_leading()
+    }
+
+    /// Returns how much the replica may append. Its last batch may exceed that.
+    #[cold]
+    pub(crate) fn copy_room(&self, cx: &Context) -> u64 {
+        let Some(budget) = cx.disk_budgets.get(self.log_dir) else { return u64::MAX };
+        if !self.is_copy(cx) || is_internal_topic(&self.topic) {
+            return u64::MAX;
+        }
+
+        let usage = budget.expected_usage();
+        let margin = usage.headroom_bytes() / 4;
+        if self.is_leading() || self.missing_original_bytes() > margin {
+            return usage.growth_bytes_max();
+        }
+
+        // A follower that lacks little rejoins while producers are accepted. Its first batch shows how much.
+        let room = usage.free_bytes.saturating_sub(usage.headroom_bytes() + margin);
+        if self.local_records() > 0 { room } else { usage.growth_bytes_max().max(room.min(1)) }
+    }
+
+    /// Like [`Self::copy_room`], for a response that reports the leader's high watermark.
+    #[cold]
+    pub(super) fn room_up_to(&mut self, cx: &Context, reported: i64) -> u64 {
+        if let Some(replica) = &mut self.replica
+            && let Role::Following { high_watermark, .. } = &mut replica.role
+        {
+            *high_watermark = reported;
+        }
+        self.copy_room(cx)
     }
 
     /// Whether the replica has been in sync on its disk. If it is now, that is recorded.
@@ -82,7 +170,7 @@ impl Partition {
         })
     }
 
-    /// Returns why a follower must not copy more yet. An admitted move reserves the room that it needs.
+    /// Returns why a follower must not copy more yet.
     #[cold]
     pub(crate) fn awaited_room(&self, cx: &Context) -> Option<Wait> {
         let budget = cx.disk_budgets.get(self.log_dir)?;
@@ -91,7 +179,7 @@ impl Partition {
             return None;
         }
         if self.is_being_added(cx) {
-            return (!self.reserve_room_for_move(cx)).then_some(Wait::Move);
+            return (!self.is_move_admitted(cx)).then_some(Wait::Move);
         }
 
         let usage = budget.usage();
@@ -107,27 +195,60 @@ impl Partition {
             let room = limit.tolerated_bytes.saturating_sub(stored_bytes).min(usable_bytes);
             return (usage.total_bytes > 0 && self.missing_bytes(cx) > room).then_some(Wait::Copy);
         }
-        usage.percent_max?;
+        if usage.percent_max.is_none() {
+            return (self.copy_room(cx) == 0).then_some(Wait::Copy);
+        }
 
         // While nothing may be deleted, the other replicas may be above their limit too.
         let displaces = |bytes: u64| bytes > limit.tolerated_bytes && !has_nothing_to_delete;
         if self.has_been_in_sync(cx) {
-            displaces(stored_bytes.saturating_sub(extra_bytes)).then_some(Wait::Retention)
+            let must_wait =
+                displaces(stored_bytes.saturating_sub(extra_bytes)) || self.copy_room(cx) == 0;
+            must_wait.then_some(Wait::Retention)
         } else {
-            (displaces(stored_bytes) || usage.level != SpaceLevel::Ample).then_some(Wait::Copy)
+            (displaces(stored_bytes) || usage.level != SpaceLevel::Ample || self.copy_room(cx) == 0)
+                .then_some(Wait::Copy)
         }
     }
 
-    fn reserve_room_for_move(&self, cx: &Context) -> bool {
-        let room = room_for_moves(cx, self.log_dir);
-        if room == 0 || self.log.disk_usage().level != SpaceLevel::Ample {
+    /// Whether a replica that is being added fits beside the other reservations. If all copied at once,
+    /// they could use the room up before any has finished. The size is only an estimate, so the first
+    /// one always fits.
+    fn is_move_admitted(&self, cx: &Context) -> bool {
+        let budget = &cx.disk_budgets[self.log_dir];
+        let room = Room::for_moves(budget).min(self.copy_room(cx));
+        if room == 0 || budget.usage().level != SpaceLevel::Ample {
             return false;
         }
 
+        let reserved = budget.reserved_growth_bytes();
         let bytes = self.missing_bytes(cx);
-        let disk = cx.first_dir_on_disk(self.log_dir);
-        bytes == 0
-            || cx.setup.shared.limits.incoming.reserve(cx.now.mono, self.id, disk, bytes, room)
+        self.replica.as_ref().is_some_and(|replica| replica.incoming.is_some())
+            || reserved == 0
+            || bytes == 0
+            || reserved.saturating_add(bytes) <= room
+    }
+
+    /// Like [`Self::awaited_room`], before a fetch. An admitted move reserves what it has yet to copy.
+    #[cold]
+    pub(super) fn reserve_room(&mut self, cx: &Context) -> Option<Wait> {
+        let wait = self.awaited_room(cx);
+        let is_admitted = wait.is_none() && self.is_being_added(cx);
+        let bytes = if is_admitted { self.missing_bytes(cx) } else { 0 };
+
+        if let Some(replica) = &mut self.replica
+            && let Some(budget) = cx.disk_budgets.get(self.log_dir)
+        {
+            let previous = replica.incoming.take().map(|space| *space);
+            if bytes > 0
+                && let Some(mut space) =
+                    previous.or_else(|| budget.reserve(cx.id, SpaceUse::Growth, 0).ok())
+            {
+                space.renew(bytes);
+                replica.incoming = Some(Box::new(space));
+            }
+        }
+        wait
     }
 
     /// Returns how many of the partition's records a follower lacks. Its first fetch shows that.
@@ -144,14 +265,18 @@ impl Partition {
         self.log.log_end_offset().0.abs_diff(self.log.local_start_offset().0)
     }
 
+    fn missing_original_bytes(&self) -> u64 {
+        let record_bytes = self.log.retained_bytes().div_ceil(self.local_records().max(1));
+        record_bytes.saturating_mul(self.missing_records())
+    }
+
     /// Estimates the disk space for the records that a follower lacks, from those that it has.
     pub(crate) fn missing_bytes(&self, cx: &Context) -> u64 {
         if !self.is_open() {
             return 0;
         }
 
-        let record_bytes = self.log.retained_bytes().div_ceil(self.local_records().max(1));
-        let bytes = record_bytes.saturating_mul(self.missing_records());
+        let bytes = self.missing_original_bytes();
         match self.findings.compression {
             Compression::Off => bytes,
             Compression::Untried => 0,
@@ -171,6 +296,7 @@ impl Partition {
             records: self.local_records().saturating_add(self.missing_records()),
             stored_bytes: sizes::retained_bytes(cx, &self.log),
             missing_bytes: self.missing_bytes(cx),
+            may_be_trimmed: self.log.allows_deletion_for_space(),
         })
     }
 }

@@ -446,6 +446,11 @@ impl Replicas {
                 && stays_out_of_isr(cx, &self.partitions, &self.reports, id)
                 && !fetcher.trimmed.contains(&id);
             // A replica that must stay out of the ISR only follows the leader's log start offset.
+            let awaits_room = from.is_catching_up
+                && *state == State::Fetching
+                && self.partitions.get_mut(id).is_some_and(|partition| {
+                    partition.is_below_high_watermark() && partition.reserve_room(cx).is_some()
+                });
             let partition = self.partitions.get(id);
             let is_withdrawn = partition.is_some_and(Partition::is_withdrawn);
             if *state == State::Fetching && (is_unwritable || is_withdrawn) {
@@ -461,16 +466,14 @@ impl Replicas {
                     wake_by(now.plus_ms(throttle_ms));
                 }
                 (State::Fetching, Some(partition))
-                    if from.is_catching_up
-                        && partition.is_below_high_watermark()
-                        && partition.awaited_room(cx).is_some() =>
+                    if from.is_catching_up && self.copy_credits.must_wait(cx, partition) =>
                 {
+                    wake_by(now.plus_ms(SOON_MS));
+                }
+                (State::Fetching, Some(_)) if awaits_room => {
                     // The leader may delete what has been copied so far, which makes room.
                     *state = State::Trimming;
                     seeking.push((id, OffsetSpec::Earliest));
-                }
-                (State::Fetching, Some(partition)) if partition.findings.awaits_compression => {
-                    wake_by(now.plus_ms(SOON_MS));
                 }
                 // Records from the previous leader or from clients may still wait for the disk.
                 (State::Fetching, Some(partition @ Partition { log, .. }))
@@ -675,8 +678,16 @@ impl Replicas {
             return self.on_mismatch(id, Mismatch::MissingStart);
         }
 
+        // Only a follower outside the ISR can be below the high watermark.
+        let is_behind = end.0 < data.high_watermark;
+        let room = if is_behind { partition.room_up_to(cx, data.high_watermark) } else { u64::MAX };
         let mut appended = 0;
+        let mut appended_bytes = 0;
         for batch in valid_batches(&data.records) {
+            if appended_bytes >= room {
+                *state = State::BackingOff(cx.now.mono.plus_ms(SOON_MS));
+                break;
+            }
             let is_next = partition.log.can_append_replica(&batch.header);
             // A batch from a later epoch than the request's is another leader's. It is refetched.
             let is_from_leader = batch.header.leader_epoch <= partition.log.spec().leader_epoch;
@@ -692,6 +703,10 @@ impl Replicas {
                 break;
             }
             appended += 1;
+            appended_bytes += batch.bytes.len() as u64;
+        }
+        if is_behind && self.copy_credits.spend(partition, appended_bytes) {
+            self.events.push_back(LogNotice::CreditUsedUp.into());
         }
         fetcher.appending += appended;
         if partition.is_at_headroom() && data.log_start_offset > partition.log.log_start_offset().0
@@ -842,6 +857,7 @@ impl Replicas {
                 if listed.error_code != 0 || listed.offset < 0 {
                     *state = State::BackingOff(cx.now.mono.plus_ms(SEEK_BACKOFF_MS));
                 } else if *state == State::Trimming {
+                    partition.record_listing(cx.now.mono);
                     // Records that were deleted on the leader free space here, too.
                     let awaits_retention = partition.awaited_room(cx) == Some(Wait::Retention);
                     let soon = cx.now.mono.plus_ms(SOON_MS);

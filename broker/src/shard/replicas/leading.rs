@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use millrace_engine::SpaceReservation;
 use millrace_engine::catch_up::CatchUp;
 use millrace_engine::{LeaderEpoch, Offset};
 use millrace_io::ticket::Ticket;
@@ -45,6 +46,8 @@ pub(crate) enum Role {
         is_ahead: bool,
         /// How many fetches in a row began with a batch that could not be appended.
         rejected_fetches: u32,
+        /// When the leader last reported its start to this replica, which does not fetch.
+        listed_at: Option<Mono>,
     },
     /// The partition has no leader, or the role has not been assigned yet.
     Waiting,
@@ -80,6 +83,8 @@ pub(crate) struct Replica {
     /// This is set while the balancer adds the replica.
     pub(super) backlog: Option<Box<Backlog>>,
     pub(super) catch_up: CatchUp,
+    /// The disk space that the replica has yet to fill, while a reassignment adds it.
+    pub(super) incoming: Option<Box<SpaceReservation>>,
     /// The latest two times from a write until the ISR had it.
     pub(super) replication_ns: [u64; 2],
     /// Whether the partition is in the list of those that the next periodic check examines.
@@ -96,6 +101,7 @@ impl Replica {
             is_settled: false,
             epoch_start: 0,
             inherited: None,
+            incoming: None,
             deletions: Deletions::default(),
             throttled_sides: ThrottledSides::default(),
             backlog: None,
@@ -254,6 +260,9 @@ impl Replicas {
             partition.has_been_in_sync(cx);
         }
         let Some(replica) = &mut partition.replica else { return };
+        if !metadata.adding_replicas.contains(&own_id) || metadata.isr.contains(&own_id) {
+            replica.incoming = None;
+        }
         partition.log.set_replicated(metadata.replicas.len() > 1);
 
         debug!(
@@ -324,8 +333,13 @@ impl Replicas {
             }
             let high_watermark = partition.log.high_watermark().0;
             let epoch = metadata.leader_epoch;
-            replica.role =
-                Role::Following { epoch, high_watermark, is_ahead: false, rejected_fetches: 0 };
+            replica.role = Role::Following {
+                epoch,
+                high_watermark,
+                is_ahead: false,
+                rejected_fetches: 0,
+                listed_at: None,
+            };
         }
 
         if was_leading {

@@ -9,7 +9,7 @@ use millrace_replication::controller::mirror::mirror_of;
 
 use crate::shard::context::{Appended, Context, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::replicas::leading::{Role, lag_check};
-use crate::shard::replicas::{Partition, Replicas, refuse};
+use crate::shard::replicas::{LogNotice, Partition, Replicas, refuse};
 
 /// The request of the appends that nothing waits for.
 pub(super) const NO_REQUEST: Key = Key { slot: REQUESTS_MAX - 1, generation: u16::MAX };
@@ -63,6 +63,10 @@ impl Replicas {
             *partition.batches_in.get_mut() += 1;
         }
 
+        let bytes = batches.iter().map(|batch| batch.bytes.len() as u64).sum();
+        if self.copy_credits.spend(partition, bytes) {
+            self.events.push_back(LogNotice::CreditUsedUp.into());
+        }
         if let Some(replica) = &mut partition.replica {
             replica.await_isr(ticket, partition.log.log_end_offset().0);
         }

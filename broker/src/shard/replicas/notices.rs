@@ -1,6 +1,6 @@
 //! What the replicas report to the upkeep of their logs, and what it records for them in return.
 
-use millrace_engine::{CompactionEvent, Offset};
+use millrace_engine::{CompactionEvent, Offset, Shortfall};
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_replication::BrokerId;
@@ -30,6 +30,10 @@ pub(crate) enum LogNotice {
     Compaction(u32, CompactionEvent),
     /// A client requests the log's size, and before that a move if it names a log directory.
     SizeRequested { id: PartitionId, ticket: Ticket, destination: Option<usize> },
+    /// The copies in a log directory wait until compression renews their credit.
+    CreditUsedUp,
+    /// A mirror waits, because the disk has no room for more of the partition.
+    MirrorPaused(PartitionId, Shortfall),
     /// The periodic check of the replicas has run.
     Checked,
 }
@@ -92,8 +96,8 @@ pub(crate) struct Findings {
     /// Whether the log has damaged records that no in-sync replica could supply.
     pub is_beyond_repair: bool,
     pub compression: Compression,
-    /// Whether a replica that catches up must not fetch, because the original bytes may not fit its disk.
-    pub awaits_compression: bool,
+    /// The end of the newest compressed segment.
+    pub compressed_end: Offset,
 }
 
 impl Partition {

@@ -42,8 +42,10 @@ use crate::shard::replicas::notices::Findings;
 use crate::shard::replicas::partitions::availability::{Health, Readiness};
 use crate::shard::replicas::partitions::rejections::Rejections;
 use crate::shard::replicas::partitions::stuck_reads::{FollowerReads, RepeatedRead};
+use crate::shard::replicas::topic_tally::GrowthMarks;
 use crate::shard::replicas::waiters::WaiterList;
 use crate::shard::replicas::{LogNotice, ReplicaEvent, Replicas, Timer};
+use millrace_replication::BrokerId;
 
 /// The most partitions that one shard can own.
 const PARTITIONS_MAX: u32 = 1 << 20;
@@ -62,6 +64,7 @@ pub(crate) struct Partition {
     pub(super) bytes_in: Cell<u64>,
     /// The number of batches in those bytes.
     pub(super) batches_in: Cell<u64>,
+    pub(super) growth_marks: Cell<Option<GrowthMarks>>,
     waiters: WaiterList,
     repeated_read: RepeatedRead,
     /// The reads that wait for the disk.
@@ -104,10 +107,23 @@ impl Partition {
         self.replica.as_ref().is_none_or(|replica| replica.is_leading())
     }
 
-    /// Whether the replica has a leader that is not known to lack any of its records.
-    pub(crate) fn follows_complete_leader(&self) -> bool {
+    pub(crate) fn is_outside_isr(&self, cx: &Context) -> bool {
+        let own_id = BrokerId(cx.setup.node_id);
+        cx.partition_metadata(self.id).is_some_and(|metadata| !metadata.isr.contains(&own_id))
+    }
+
+    /// Whether the replica's leader has responded after `time`, and is not known to lack any of its records.
+    pub(crate) fn has_complete_leader_since(&self, time: Mono) -> bool {
         let role = self.replica.as_ref().map(|replica| &replica.role);
-        matches!(role, Some(Role::Following { is_ahead: false, .. }))
+        matches!(role, Some(Role::Following { is_ahead: false, listed_at: Some(at), .. }) if *at >= time)
+    }
+
+    pub(super) fn record_listing(&mut self, now: Mono) {
+        if let Some(replica) = &mut self.replica
+            && let Role::Following { listed_at, .. } = &mut replica.role
+        {
+            *listed_at = Some(now);
+        }
     }
 }
 
@@ -442,6 +458,7 @@ impl Partitions {
             log,
             bytes_in: Cell::new(0),
             batches_in: Cell::new(0),
+            growth_marks: Cell::new(None),
             waiters: WaiterList::default(),
             repeated_read: RepeatedRead::default(),
             reads: Vec::new(),

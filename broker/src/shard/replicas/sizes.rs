@@ -81,3 +81,9 @@ pub(crate) fn sample_usage(cx: &Context, log: &Log, bytes: u64) -> Vec<SegmentUs
 pub(crate) fn saved_bytes(cx: &Context, log: &Log) -> u64 {
     cx.segment_files.catalog().sizes(&log.spec().dir).saved()
 }
+
+/// Returns what some original bytes of the segment at `base` take on the disk, on average.
+pub(crate) fn within_segment(cx: &Context, log: &Log, base: Offset, bytes: u64) -> u64 {
+    let sizes = cx.segment_files.catalog().segments(&log.spec().dir, base..=base).next();
+    sizes.map_or(bytes, |sizes| scale(bytes, sizes.stored, sizes.original))
+}

@@ -5,21 +5,51 @@ use std::sync::Arc;
 use millrace_io::Mono;
 use millrace_net::messages::api_versions::ReplicaReport;
 
+use crate::metrics::outlook::GrowthRates;
 use crate::metrics::savings::Savings;
 use crate::metrics::topics::{TopicTally, find_replica};
 use crate::shard::context::{Context, PartitionId, ReceivedByTopic};
-use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::partitions::tiering::Tiering;
-use crate::shard::replicas::sizes::stored_bytes;
+use crate::shard::replicas::partitions::{Partition, Partitions};
+use crate::shard::replicas::sizes::{scale, stored_bytes};
 
 /// An idle shard visits its logs this often, because deleting a tiered segment changes only a size.
 const REFRESH_NS: u64 = 60_000_000_000;
+
+/// The growth of a log is averaged over one to two times this long.
+const GROWTH_WINDOW_MS: u64 = 3_600_000;
+
+/// The end offsets of a log at the start of the previous window and of the current one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GrowthMarks([(Mono, i64); 2]);
+
+impl Partition {
+    /// Returns the original bytes per hour by which the partition has recently grown.
+    fn measure_growth(&self, cx: &Context) -> u64 {
+        let log = &self.log;
+        let now = cx.now.mono;
+        let end = log.log_end_offset().0;
+        // A replica that catches up grows faster than its partition.
+        let previous = if self.is_outside_isr(cx) { None } else { self.growth_marks.get() };
+        let GrowthMarks([mut older, mut newer]) = previous.unwrap_or(GrowthMarks([(now, end); 2]));
+        if newer.0.plus_ms(GROWTH_WINDOW_MS) <= now {
+            older = std::mem::replace(&mut newer, (now, end));
+        }
+        self.growth_marks.set(Some(GrowthMarks([older, newer])));
+
+        let (since, earlier_end) = older;
+        let records = u64::try_from(end - earlier_end).unwrap_or(0);
+        let bytes = scale(log.retained_bytes(), records, end.abs_diff(log.local_start_offset().0));
+        if records == 0 { 0 } else { scale(bytes, 3_600_000, now.since(since) / 1_000_000) }
+    }
+}
 
 /// The latest tally, and when it was last known to be current.
 #[derive(Debug, Default)]
 pub(super) struct Tallied {
     tally: Arc<TopicTally>,
     savings: Arc<Savings>,
+    growth: Arc<GrowthRates>,
     at: Mono,
     /// The number of partitions that the shard had then.
     partitions: usize,
@@ -53,24 +83,24 @@ impl Tallied {
             || self.partitions != partitions.len()
             || is_refresh_due;
         let has_clients = !sent.is_empty() || !received.is_empty();
-        let (tally, savings) = if is_changed || self.tally.has_traffic || has_clients {
+        if is_changed || self.tally.has_traffic || has_clients {
             let (tally, savings) = self.next_tally(cx, partitions, tiering, &sent, received);
-            (Arc::new(tally), Arc::new(savings))
-        } else {
-            (Arc::clone(&self.tally), Arc::clone(&self.savings))
-        };
+            self.tally = Arc::new(tally);
+            self.savings = Arc::new(savings);
+
+            let ready = partitions.iter().filter(|partition| partition.is_ready());
+            let rates = ready.map(|partition| (partition.id, partition.measure_growth(cx)));
+            self.growth = Arc::new(rates.filter(|(_, rate)| *rate > 0).collect());
+        }
 
         // If a reader holds the lock right now, the next call publishes the tally.
-        cx.counters.topics.publish(Arc::clone(&tally));
-        cx.counters.savings.publish(Arc::clone(&savings));
-        *self = Self {
-            tally,
-            savings,
-            at: cx.now.mono,
-            partitions: partitions.len(),
-            tier_bytes,
-            is_outdated: false,
-        };
+        cx.counters.topics.publish(Arc::clone(&self.tally));
+        cx.counters.savings.publish(Arc::clone(&self.savings));
+        cx.counters.growth.publish(Arc::clone(&self.growth));
+        self.at = cx.now.mono;
+        self.partitions = partitions.len();
+        self.tier_bytes = tier_bytes;
+        self.is_outdated = false;
     }
 
     /// Measures the logs, with their rates since the last tally. `sent` has the bytes that

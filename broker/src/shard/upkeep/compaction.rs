@@ -13,14 +13,17 @@
 //! A shard compacts one log at a time. The algorithm is in `engine/src/compaction`. Its CPU work
 //! runs on the process's background threads, and its I/O goes through the driver. As in
 //! Kafka, a log whose compaction failed is logged, counted and skipped until the next startup. A
-//! compaction that failed only because the disk was full is retried.
+//! compaction for which the disk has no room waits, and lets the other logs pass.
 
 pub(super) mod checkpoints;
 pub(crate) mod pace;
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use millrace_engine::{CompactionEvent, CompactionLimits, CompactionReport, MapRules};
+use millrace_engine::{
+    CompactionEvent, CompactionLimits, CompactionReport, Log, MapRules, SpaceReservation, SpaceUse,
+};
 use millrace_io::budget::Reservation;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, ShardId};
@@ -30,8 +33,10 @@ use crate::config::setting;
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Partitions;
+use crate::shard::replicas::sizes::saved_bytes;
 use crate::shard::upkeep::compaction::checkpoints::CleanerKey;
 use crate::shard::upkeep::compaction::pace::Pace;
+use crate::shard::upkeep::waits::{Waits, Work};
 use crate::shard::upkeep::{Timer, UpkeepMessage};
 
 /// A compaction step that takes longer than this is logged as stalled.
@@ -45,6 +50,9 @@ const MAP_CHECK_MS: u64 = 100;
 /// about a millisecond.
 const READ_BYTES_MIN: u32 = 4 << 10;
 const READ_BYTES_MAX: u32 = 1 << 20;
+/// A compaction that has run out of space keeps its output for this long, in milliseconds. Removing the
+/// segments that it has replaced may free enough.
+const SPACE_WAIT_MS: u64 = 2_000;
 /// The highest load factor of the key map.
 const LOAD_PERCENT_MAX: u8 = 95;
 
@@ -58,15 +66,29 @@ struct Running {
     step_started_at: Mono,
     is_stalled: bool,
     _key_map: Reservation,
+    space: SpaceReservation,
+    /// What its latest step wrote, and since when the disk has had no room for as much again.
+    step_bytes: u64,
+    short_since: Option<Mono>,
 }
 
 /// The log that is compacted next.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Candidate {
     id: PartitionId,
     slot: u32,
     /// The length of the dirty range, which bounds the number of its keys.
     dirty_offsets: u64,
+    space: SpaceReservation,
+}
+
+/// Returns the most space that the rest of a compaction needs. It writes original bytes, so a log with
+/// compressed segments grows by what they save. Any other needs room for one segment at a time.
+fn worst_case(cx: &Context, log: &Log) -> (SpaceUse, u64) {
+    match saved_bytes(cx, log) {
+        0 => (SpaceUse::Temporary, log.size_bytes().min(log.spec().config.segment_bytes.into())),
+        saved => (SpaceUse::Growth, saved),
+    }
 }
 
 /// The compaction state of one shard.
@@ -171,6 +193,7 @@ impl Compactions {
 pub(super) struct CompactionsMut<'a> {
     pub state: &'a mut Compactions,
     pub partitions: &'a mut Partitions,
+    pub waits: &'a mut Waits,
     pub deadlines: &'a mut Deadlines<Timer>,
 }
 
@@ -239,13 +262,34 @@ impl CompactionsMut<'_> {
 
         // A wait below the timer resolution is carried over. A long wait is split because the rate
         // limit may change.
-        if wait_ns < WAIT_NS_MIN {
+        if self.awaits_space(cx, slot) {
+            self.schedule(now.plus_ms(MAP_CHECK_MS));
+        } else if wait_ns < WAIT_NS_MIN {
             self.step(cx, slot);
             // The step's progress event continues the work. This timer only detects a stall.
             self.schedule(now.plus_ms(STALL_MS));
         } else {
             self.schedule(Mono(now.0 + wait_ns.min(WAIT_NS_MAX)));
         }
+    }
+
+    /// Returns whether the next step must wait for disk space. It cancels a compaction that gets none.
+    fn awaits_space(&mut self, cx: &mut Context, slot: u32) -> bool {
+        let backoff_ms = self.state.settings(cx).backoff_ms;
+        let Some(running) = &mut self.state.running else { return false };
+        let Err(shortfall) = running.space.check(running.step_bytes) else {
+            running.short_since = None;
+            return false;
+        };
+
+        self.partitions.touch(slot);
+        let Some(partition) = self.partitions.at_mut(slot) else { return false };
+        partition.log.free_deleted(cx.now, &mut cx.ops);
+        if cx.now.mono >= running.short_since.get_or_insert(cx.now.mono).plus_ms(SPACE_WAIT_MS) {
+            partition.log.cancel_compaction(cx.now, &mut cx.ops);
+            self.waits.record(cx, partition, Work::Compaction, shortfall, backoff_ms + STALL_MS);
+        }
+        true
     }
 
     fn step(&mut self, cx: &mut Context, slot: u32) {
@@ -271,7 +315,7 @@ impl CompactionsMut<'_> {
         let granted = self.state.awaited_map.take();
         // A compaction expires tombstones, and records the time from which the others age.
         let chosen = if settings.is_enabled && cx.may_expire() { self.dirtiest(cx) } else { None };
-        let Some(Candidate { id, slot, dirty_offsets }) = chosen else {
+        let Some(Candidate { id, slot, dirty_offsets, space }) = chosen else {
             self.schedule(now.mono.plus_ms(settings.backoff_ms));
             return;
         };
@@ -302,6 +346,9 @@ impl CompactionsMut<'_> {
                 step_started_at: now.mono,
                 is_stalled: false,
                 _key_map: key_map,
+                space,
+                step_bytes: 0,
+                short_since: None,
             };
             self.state.running = Some(running);
             cx.counters.compaction_running.set(1);
@@ -314,10 +361,10 @@ impl CompactionsMut<'_> {
         }
     }
 
-    /// Returns the log with the highest dirty ratio among those that are dirty enough or overdue.
-    /// The search also updates the gauges of dirty data.
+    /// Returns the log with the highest dirty ratio among those that are dirty enough or overdue, and
+    /// for which the disk has room. The search also updates the gauges of dirty data.
     fn dirtiest(&mut self, cx: &Context) -> Option<Candidate> {
-        let mut best: Option<(u64, Candidate)> = None;
+        let mut wanted = Vec::new();
         let mut ppm_max = 0;
         let mut dirty_bytes = 0_u64;
         for (slot, partition) in self.partitions.iter_slots() {
@@ -330,17 +377,32 @@ impl CompactionsMut<'_> {
             dirty_bytes = dirty_bytes.saturating_add(cleanable.dirty_bytes);
 
             let is_wanted = cleanable.is_dirty_enough || cleanable.is_overdue;
-            let is_better = best.is_none_or(|(best_ppm, _)| ppm > best_ppm);
-            if is_wanted && is_better && !self.state.uncleanable.contains(&partition.id) {
+            if is_wanted && !self.state.uncleanable.contains(&partition.id) {
                 let dirty_offsets = cleanable.end.0.abs_diff(cleanable.first_dirty.0);
-                best = Some((ppm, Candidate { id: partition.id, slot, dirty_offsets }));
+                // A log that has run out of space before would keep the others from their turn.
+                let has_waited = self.waits.contains(partition.id, Work::Compaction);
+                wanted.push(((has_waited, Reverse(ppm)), slot, partition, dirty_offsets));
             }
         }
 
         cx.counters.compaction_dirty_percent_max.set(ppm_max / 10_000);
         cx.counters.compaction_dirty_bytes.set(dirty_bytes);
-        debug!(target: target::CLEANER, dirty_bytes, found = best.is_some(), "searched for a log to compact");
-        best.map(|(_, candidate)| candidate)
+        debug!(target: target::CLEANER, dirty_bytes, found = !wanted.is_empty(), "searched for a log to compact");
+
+        let backoff_ms = self.state.settings(cx).backoff_ms;
+        wanted.sort_by_key(|(rank, ..)| *rank);
+        for (_, slot, partition, dirty_offsets) in wanted {
+            let (usage, bytes) = worst_case(cx, &partition.log);
+            match cx.reserve_space(partition.log_dir, usage, bytes) {
+                Ok(space) => {
+                    return Some(Candidate { id: partition.id, slot, dirty_offsets, space });
+                }
+                Err(shortfall) => {
+                    self.waits.record(cx, partition, Work::Compaction, shortfall, backoff_ms);
+                }
+            }
+        }
+        None
     }
 
     /// Handles an event of the log in `slot`. Returns its partition if the compaction has failed.
@@ -377,20 +439,15 @@ impl CompactionsMut<'_> {
             return;
         }
 
-        // A compaction frees space only at its end, and may use most of the headroom until then.
-        if written > 0
-            && let Some(partition) = self.partitions.at_mut(slot)
-            && let Some(budget) = cx.disk_budgets.get(partition.log_dir)
+        if let Some(running) = &mut self.state.running
+            && let Some(partition) = self.partitions.at(slot)
         {
-            budget.record_written(cx.id, written);
-            if !budget.has_room_for(written) {
-                warn!(target: target::CLEANER, partition = partition.name(), "compaction is deferred: the disk is full");
-                partition.log.cancel_compaction(cx.now, &mut cx.ops);
-                self.partitions.touch(slot);
+            // The output starts again with each group of segments.
+            if partition.log.compaction_output_bytes() < running.space.written_bytes() + written {
+                running.space.renew(worst_case(cx, &partition.log).1);
             }
-        }
-
-        if let Some(running) = &mut self.state.running {
+            running.space.record_written(written);
+            running.step_bytes = written;
             running.is_stalled = false;
         }
         self.step_or_wait(cx, slot, read + written);
@@ -406,6 +463,7 @@ impl CompactionsMut<'_> {
 
         if let Some(partition) = self.partitions.at(slot) {
             partition.log_compaction(&report);
+            self.waits.end(partition.id, Work::Compaction);
             cx.send(
                 ShardId(0),
                 UpkeepMessage::Cleaned(CleanerKey::of(partition), report.cleaned_to),

@@ -1,11 +1,13 @@
 //! Compresses the closed segments of a shard, one at a time and each partition in turn.
 //!
 //! ```text
-//! mark the log directory ─▶ write, sync and read back ─▶ is the segment unchanged? ─▶ replace it
+//! write, sync and read back ─▶ mark the log directory ─▶ is the segment unchanged? ─▶ replace it
 //! ```
 //!
 //! [`millrace_blocks`] has the format and the I/O. This module decides what is compressed, and when.
 
+mod marks;
+mod survey;
 mod uncompressed;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,31 +16,34 @@ use std::sync::Arc;
 
 use millrace_blocks::Event;
 use millrace_blocks::compress::{CompressError, Compressed, Job};
-use millrace_blocks::marker::{self, MarkError};
+use millrace_blocks::marker::MarkError;
 use millrace_engine::scrub::SegmentExtent;
 use millrace_engine::segment::log_name;
 use millrace_io::task::Tasks;
 use millrace_io::{Completion, IoErrorKind, Mono};
 use tracing::{debug, info, warn};
 
+use self::marks::Marks;
 use self::uncompressed::Uncompressed;
 use crate::logging::target;
 use crate::shard::context::{COMPRESSOR_OWNER, Context, MessageBatch, PartitionId};
 use crate::shard::replicas::sizes::saved_bytes;
 use crate::shard::replicas::{Compression, Partition};
+use crate::shard::upkeep::integrity::damage::RETRY_MS_MAX;
+use crate::shard::upkeep::waits::Work;
 use crate::shard::upkeep::{Timer, UpkeepMut};
 
 /// The intervals at which the partitions are checked, normally and while one is urgent.
 const CHECK_MS: u64 = 1_000;
 const URGENT_CHECK_MS: u64 = 50;
-/// The pause after a lack of space or descriptors, and while a segment is being repaired.
+/// The pause while the budget has no room.
+const SPACE_RETRY_MS: u64 = 1_000;
+/// The pause after an I/O error, and while a segment is being repaired.
 const RETRY_MS: u64 = 5_000;
 /// The pause before a segment that could not be read or verified is tried again.
 const DAMAGE_RETRY_MS: u64 = 300_000;
 /// Compression has fallen behind if its backlog grows although it works for this long.
 const TREND_MS: u64 = 30_000;
-/// The segments that wait for their lag may take one of this many parts of the free space.
-const LAGGING_PARTS: u64 = 4;
 
 enum Outcome {
     Marked(usize, Result<bool, MarkError>),
@@ -53,14 +58,6 @@ struct Active {
     written: Option<Compressed>,
 }
 
-/// Whether a log directory's `meta.properties` keeps other programs out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mark {
-    Writing,
-    Durable,
-    Failed { until: Mono },
-}
-
 #[derive(Debug)]
 pub(super) struct Compressor {
     /// The partitions that compress their segments, or have compressed ones.
@@ -69,11 +66,13 @@ pub(super) struct Compressor {
     uncompressed: BTreeMap<PartitionId, Uncompressed>,
     previous: Option<PartitionId>,
     active: Option<Active>,
-    marks: BTreeMap<usize, Mark>,
+    marks: Marks,
     tasks: Tasks<Outcome>,
     /// A time since which there has always been a backlog, and its size then.
     trend_start: (Mono, u64),
     is_behind: bool,
+    /// Whether an urgent segment waits, so that the active job must not wait for idle time either.
+    has_urgent_segment: bool,
     deadline: Option<Mono>,
 }
 
@@ -87,10 +86,11 @@ impl Compressor {
             uncompressed: BTreeMap::new(),
             previous: None,
             active: None,
-            marks: BTreeMap::new(),
+            marks: Marks::default(),
             tasks: Tasks::new(COMPRESSOR_OWNER),
             trend_start: (Mono(0), 0),
             is_behind: false,
+            has_urgent_segment: false,
             deadline: None,
         }
     }
@@ -110,52 +110,6 @@ impl Compressor {
     /// Returns the length of a partition's closed segments that have not been tried yet.
     pub(super) fn backlog_bytes(&self, partition: &Partition) -> u64 {
         self.uncompressed.get(&partition.id).map_or(0, |state| state.backlog_bytes(&partition.log))
-    }
-
-    fn concerns(&self, cx: &Context, partition: &Partition) -> bool {
-        self.uncompressed.contains_key(&partition.id) || saved_bytes(cx, &partition.log) > 0
-    }
-
-    /// Returns whether a log directory may get compressed segments, and otherwise starts to mark it.
-    fn ensure_marked(&mut self, cx: &Context, dir: usize) -> bool {
-        match self.marks.get(&dir) {
-            Some(Mark::Durable) => return true,
-            Some(Mark::Writing) => return false,
-            Some(Mark::Failed { until }) if cx.now.mono < *until => return false,
-            Some(Mark::Failed { .. }) | None => {}
-        }
-
-        if let Some(permit) = cx.setup.shared.limits.compression.try_begin_marking() {
-            let path = cx.setup.log_dirs[dir].path.clone();
-            let metadata = cx.setup.dir(cx.setup.metadata_dir_index.unwrap_or(0));
-            let metadata_path = metadata.failure.is_none().then(|| metadata.path.clone());
-
-            self.marks.insert(dir, Mark::Writing);
-            self.tasks.spawn(async move |io| {
-                let result = marker::mark(&io, path, metadata_path).await;
-                drop(permit);
-                Outcome::Marked(dir, result)
-            });
-        }
-        false
-    }
-
-    fn on_marked(&mut self, cx: &Context, dir: usize, result: Result<bool, MarkError>) {
-        let name = &cx.setup.log_dirs[dir].name;
-        self.marks.insert(dir, Mark::Durable);
-        match result {
-            Ok(false) => {}
-            Ok(true) => info!(
-                target: target::STORAGE,
-                "{name} now holds compressed segments; Kafka and earlier versions refuse it until \
-                 `millrace log decompress` has run"
-            ),
-            Err(error) => {
-                warn!(target: target::STORAGE, "cannot compress segments in {name}: {error}");
-                cx.counters.segment_compression_failures.add(1);
-                self.marks.insert(dir, Mark::Failed { until: cx.now.mono.plus_ms(RETRY_MS) });
-            }
-        }
     }
 
     fn record_backlog(&mut self, cx: &Context, bytes: u64) {
@@ -203,17 +157,19 @@ impl UpkeepMut<'_> {
         let info = cx.topics.by_id(&cx.setup, &cx.image, id.topic);
 
         let compressor = &mut self.state.compressor;
-        if let Some(lag_ms) = info.and_then(|info| info.compression_lag_ms) {
+        if let Some(info) = info
+            && let Some(lag_ms) = info.compression_lag_ms
+        {
             let state = compressor.uncompressed.entry(id).or_default();
             state.lag_ms = lag_ms;
-            state.publish(cx, partition);
+            state.closes_early = info.closes_early;
+            partition.findings.compression = state.progress(&partition.log);
         } else {
             compressor.uncompressed.remove(&id);
             partition.findings.compression = Compression::Off;
-            partition.findings.awaits_compression = false;
         }
 
-        if compressor.concerns(cx, partition) {
+        if compressor.uncompressed.contains_key(&id) || saved_bytes(cx, &partition.log) > 0 {
             self.state.compressor.partitions.insert(id);
             self.check_compression_within(cx, URGENT_CHECK_MS);
         }
@@ -242,12 +198,18 @@ impl UpkeepMut<'_> {
             saved_bytes(cx, &partition.log) > 0
                 || cx.segment_files.is_changing(&partition.log.spec().dir)
         });
-        if !has_compressed || !cx.is_serving() || self.state.compressor.ensure_marked(cx, dir) {
+        let Compressor { marks, tasks, .. } = &mut self.state.compressor;
+        if !has_compressed || !cx.is_serving() || marks.ensure(cx, tasks, dir) {
             return false;
         }
 
         self.run_compression(cx);
-        !matches!(self.state.compressor.marks.get(&dir), Some(Mark::Failed { .. }))
+        self.state.compressor.marks.failed_until(cx.now.mono, dir).is_none()
+    }
+
+    /// Checks the partitions as soon as that takes no noticeable part of the shard's time.
+    pub(super) fn check_compression_soon(&mut self, cx: &Context) {
+        self.check_compression_within(cx, 1 + self.state.compressor.partitions.len() as u64 / 50);
     }
 
     fn check_compression_within(&mut self, cx: &Context, ms: u64) {
@@ -277,79 +239,6 @@ impl UpkeepMut<'_> {
         }
     }
 
-    /// Updates the metrics, and returns the next segment. Urgent partitions come first.
-    fn survey_compression(&mut self, cx: &Context) -> Option<Candidate> {
-        let mut ids = std::mem::take(&mut self.state.compressor.partitions);
-        ids.retain(|id| {
-            self.replicas
-                .partitions()
-                .get(*id)
-                .is_some_and(|found| self.state.compressor.concerns(cx, found))
-        });
-
-        self.limit_lagging_bytes(cx);
-
-        let mut candidates = Vec::new();
-        let mut backlog_bytes = 0;
-        let mut saved_total = 0;
-        let mut has_urgent = false;
-        let compressor = &mut self.state.compressor;
-        for &id in &ids {
-            let partitions = self.replicas.partitions_mut();
-            let partition = partitions.get_mut(id).expect("the partition was found above");
-            let saved = saved_bytes(cx, &partition.log);
-            saved_total += saved;
-
-            // A move or the operator may have brought compressed segments into the directory.
-            let state = compressor.uncompressed.get_mut(&id);
-            let due = state.and_then(|state| state.due_segment(cx, partition));
-            let needs_mark = due.is_some() || saved > 0 && partition.is_open();
-            let is_marked = needs_mark && compressor.ensure_marked(cx, partition.log_dir);
-
-            let Some(state) = compressor.uncompressed.get_mut(&id) else { continue };
-            let is_urgent = state.is_urgent(cx, partition);
-            has_urgent |= is_urgent && partition.is_open();
-            state.publish(cx, partition);
-            let Some((extent, written_ms)) = due else { continue };
-
-            backlog_bytes += state.backlog_bytes(&partition.log);
-            if self.state.scrubber.damaged().contains((id, extent.base)) {
-                state.postpone(extent, cx.now.mono.plus_ms(RETRY_MS));
-            } else if let Some(&Mark::Failed { until }) = compressor.marks.get(&partition.log_dir) {
-                state.on_failed(until);
-            } else if is_marked && !state.is_paused(cx.now.mono) {
-                let rank = (!is_urgent, Some(id) <= compressor.previous);
-                candidates.push((rank, (id, extent, written_ms)));
-            }
-        }
-
-        if has_urgent {
-            // The checks of many partitions must not take a noticeable part of the shard's time.
-            self.check_compression_within(cx, URGENT_CHECK_MS.max(ids.len() as u64 / 4));
-        }
-        self.state.compressor.partitions = ids;
-        self.state.compressor.record_backlog(cx, backlog_bytes);
-        cx.counters.segment_compression_saved_bytes.set(saved_total);
-        candidates.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, candidate)| candidate)
-    }
-
-    /// Suspends the lag on the disks that a flood would fill before it is over.
-    fn limit_lagging_bytes(&mut self, cx: &Context) {
-        let partitions = self.replicas.partitions();
-        let mut lagging = vec![0; cx.setup.log_dirs.len()];
-        for (id, state) in &self.state.compressor.uncompressed {
-            let Some(partition) = partitions.get(*id) else { continue };
-            lagging[partition.log_dir] += state.lagging_bytes(cx, &partition.log);
-        }
-
-        for (id, state) in &mut self.state.compressor.uncompressed {
-            let Some(partition) = partitions.get(*id) else { continue };
-            let usage = partition.log.disk_usage();
-            let bytes_max = usage.free_bytes / LAGGING_PARTS / u64::from(cx.setup.shards);
-            state.skips_lag = usage.total_bytes > 0 && lagging[partition.log_dir] > bytes_max;
-        }
-    }
-
     pub(crate) fn on_compression_completion(
         &mut self,
         cx: &mut Context,
@@ -364,7 +253,7 @@ impl UpkeepMut<'_> {
             self.supervise_compression(cx);
             match self.state.compressor.tasks.run(cx.now, &mut cx.ops) {
                 Some(Outcome::Marked(dir, result)) => {
-                    self.state.compressor.on_marked(cx, dir, result);
+                    self.state.compressor.marks.on_marked(cx, dir, result);
                     self.check_compression_within(cx, 1);
                 }
                 Some(Outcome::Written(Ok(compressed))) => {
@@ -379,28 +268,36 @@ impl UpkeepMut<'_> {
 
     /// Cancels the job if its segment has changed, and otherwise puts its result in place.
     fn supervise_compression(&mut self, cx: &mut Context) {
-        let Some(Active { id, job, written }) = &mut self.state.compressor.active else { return };
+        let compressor = &mut self.state.compressor;
+        let Some(Active { id, job, written }) = &mut compressor.active else { return };
 
         let unchanged = self.replicas.partitions().get(*id).filter(|partition| {
-            partition.log.spec().dir == job.dir()
+            partition.is_open()
+                && partition.log.spec().dir == job.dir()
                 && partition.log.settled_since_ms(job.extent()).is_some()
                 && !self.state.scrubber.damaged().contains((*id, job.extent().base))
+                && compressor.marks.failed_until(cx.now.mono, partition.log_dir).is_none()
         });
-        match unchanged.zip(self.state.compressor.uncompressed.get(id)) {
-            Some((partition, state)) if partition.is_open() && cx.is_serving() => {
-                job.set_urgent(self.state.compressor.is_behind || state.is_urgent(cx, partition));
+        match unchanged.zip(compressor.uncompressed.get(id)) {
+            Some((partition, state)) if cx.is_serving() => {
+                let is_awaited = compressor.is_behind || compressor.has_urgent_segment;
+                job.set_urgent(is_awaited || state.is_urgent(cx, partition));
             }
             Some(_) | None => job.cancel(),
         }
 
         let Some(compressed) = written.take() else { return };
-        if job.is_cancelled() {
+        let Some(partition) = (if job.is_cancelled() { None } else { unchanged }) else {
             let job = Arc::clone(job);
-            self.state.compressor.tasks.spawn(async move |io| {
+            compressor.tasks.spawn(async move |io| {
                 job.discard(&io).await;
                 Outcome::Written(Err(CompressError::Cancelled))
             });
-        } else if !cx.segment_files.replace(job.dir(), compressed) {
+            return;
+        };
+
+        let is_marked = compressor.marks.ensure(cx, &mut compressor.tasks, partition.log_dir);
+        if !is_marked || !cx.segment_files.replace(job.dir(), compressed) {
             *written = Some(compressed);
             self.check_compression_within(cx, URGENT_CHECK_MS);
         }
@@ -428,11 +325,24 @@ impl UpkeepMut<'_> {
             Ok(()) => {
                 debug!(target: target::STORAGE, partition = name, "compressed segment {file}");
                 partition.log.close_replaced_file(extent);
+                self.state.waits.end(id, Work::Compression);
                 return state.on_done(extent.base, extent.end);
             }
             Err(CompressError::Incompressible(end)) => {
                 debug!(target: target::STORAGE, partition = name, "segment {file} does not compress");
                 return state.on_done(extent.base, end.min(partition.log.high_watermark()));
+            }
+            Err(CompressError::NoRoom(shortfall)) => {
+                state.on_no_space(extent, &partition.log);
+                state.on_failed(cx.now.mono.plus_ms(SPACE_RETRY_MS));
+                cx.counters.segment_compression_failures.add(1);
+                return self.state.waits.record(
+                    cx,
+                    partition,
+                    Work::Compression,
+                    shortfall,
+                    RETRY_MS,
+                );
             }
             Err(error @ CompressError::Io(cause))
                 if !matches!(cause.kind, IoErrorKind::Device | IoErrorKind::NotFound) =>
@@ -475,6 +385,12 @@ impl UpkeepMut<'_> {
                 );
                 if let Some(state) = self.state.compressor.uncompressed.get_mut(&id) {
                     state.on_restored(base, cx.now.mono.plus_ms(RETRY_MS));
+                }
+            }
+            Event::NoRoom { dir, shortfall } => {
+                let mut partitions = self.replicas.partitions().iter();
+                if let Some(partition) = partitions.find(|found| found.log.spec().dir == dir) {
+                    self.state.waits.record(cx, partition, Work::Repair, shortfall, RETRY_MS_MAX);
                 }
             }
             Event::SetAside(path) => warn!(

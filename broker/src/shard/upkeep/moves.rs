@@ -29,11 +29,13 @@ use crate::shard::replicas::sizes::{scale, stored_bytes};
 use crate::shard::replicas::{ReplicaNotice, Replicas};
 use crate::shard::upkeep::compaction::checkpoints::CleanerKey;
 use crate::shard::upkeep::moves::active::{Active, End, Progress};
+use crate::shard::upkeep::waits::{Waits, Work};
 use crate::shard::upkeep::{Timer, UpkeepMessage, UpkeepMut};
 
 const TOKEN: Token = TokenOwner::Move.token(0);
 /// The longest time that a replaced directory is kept while the metadata still names its disk.
 const ASSIGNMENT_MS_MAX: u64 = 10_000;
+const SPACE_RETRY_MS: u64 = 1_000;
 
 /// The destination of a move.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +82,8 @@ pub(crate) struct Moves {
     chores: VecDeque<(Chore, usize, String)>,
     in_flight: Option<InFlight>,
     replaced: VecDeque<Replaced>,
+    /// When the moves that wait for disk space are tried again.
+    retry_at: Option<Mono>,
     deadline: Option<Mono>,
 }
 
@@ -175,6 +179,10 @@ impl Moves {
         }
     }
 
+    pub(super) fn is_requested(&self, id: PartitionId) -> bool {
+        self.requested.contains_key(&id)
+    }
+
     /// Returns the partitions that are being moved or wait for it.
     pub(super) fn requested(&self) -> impl Iterator<Item = PartitionId> {
         self.requested.keys().copied()
@@ -214,11 +222,12 @@ impl Moves {
         &mut self,
         cx: &mut Context,
         partitions: &mut Partitions,
+        waits: &mut Waits,
         deadlines: &mut Deadlines<Timer>,
     ) -> Progress {
         self.restart_interrupted(cx, partitions);
         self.release_replaced(cx, partitions);
-        let progress = self.next_step(cx, partitions);
+        let progress = self.next_step(cx, partitions, waits);
 
         let step_at = if let Progress::Wait(until) = progress { until } else { None };
         let release_at = self.replaced.front().map(|replaced| replaced.until);
@@ -276,7 +285,12 @@ impl Moves {
     }
 
     /// Ends an obsolete move, creates or removes a queued directory, or advances the active move.
-    fn next_step(&mut self, cx: &mut Context, partitions: &mut Partitions) -> Progress {
+    fn next_step(
+        &mut self,
+        cx: &mut Context,
+        partitions: &mut Partitions,
+        waits: &mut Waits,
+    ) -> Progress {
         // If the renames were undone, the requests that arrived during them take effect now.
         if let Some(active) = self.active.as_mut().filter(|active| !active.is_switching()) {
             let id = active.id;
@@ -311,11 +325,13 @@ impl Moves {
             return Progress::Submitted;
         }
 
-        if self.active.is_none() && cx.is_serving() {
-            self.active = self.choose_next(cx, partitions);
+        if self.active.is_none() && cx.is_serving() && self.retry_at <= Some(cx.now.mono) {
+            self.active = self.choose_next(cx, partitions, waits);
         }
 
-        let Some(active) = &mut self.active else { return Progress::Wait(None) };
+        let Some(active) = &mut self.active else {
+            return Progress::Wait(self.retry_at.filter(|retry_at| *retry_at > cx.now.mono));
+        };
         let slot = active.owner - LOG_OWNER_BASE;
         let partition = partitions.at_mut(slot).expect("a deletion cancels the move or waits");
         let progress = active.advance(cx, partition);
@@ -327,15 +343,36 @@ impl Moves {
         progress
     }
 
-    /// Starts the first requested move after the previous one whose log is not still opening.
-    fn choose_next(&self, cx: &Context, partitions: &Partitions) -> Option<Box<Active>> {
+    /// Starts the first requested move after the previous one whose log is open, and which fits.
+    fn choose_next(
+        &mut self,
+        cx: &Context,
+        partitions: &Partitions,
+        waits: &mut Waits,
+    ) -> Option<Box<Active>> {
+        self.retry_at = None;
         let later = self.previous.map(|id| self.requested.range((Excluded(id), Unbounded)));
-        later.into_iter().flatten().chain(&self.requested).find_map(|(id, future)| {
-            let partition = partitions
-                .get(*id)
-                .filter(|partition| partition.is_ready() || partition.has_failed())?;
-            Some(Box::new(Active::new(cx, partition, future.clone())))
-        })
+        for (id, future) in later.into_iter().flatten().chain(&self.requested) {
+            let partition = partitions.get(*id);
+            let Some(partition) = partition.filter(|found| found.is_ready() || found.has_failed())
+            else {
+                continue;
+            };
+
+            let work = Work::Move(future.dir);
+            match active::reserve_space(cx, future.dir, &partition.log) {
+                Ok(space) => {
+                    waits.end(*id, work);
+                    self.retry_at = None;
+                    return Some(Box::new(Active::new(cx, partition, future.clone(), space)));
+                }
+                Err(shortfall) => {
+                    waits.record(cx, partition, work, shortfall, SPACE_RETRY_MS);
+                    self.retry_at = Some(cx.now.mono.plus_ms(SPACE_RETRY_MS));
+                }
+            }
+        }
+        None
     }
 
     /// Completes the queued creation or removal of a directory, or else a step of the active move.
@@ -423,7 +460,12 @@ impl UpkeepMut<'_> {
         }
 
         let partitions = self.replicas.partitions_mut();
-        let progress = self.state.moves.advance(cx, partitions, &mut self.state.deadlines);
+        let progress = self.state.moves.advance(
+            cx,
+            partitions,
+            &mut self.state.waits,
+            &mut self.state.deadlines,
+        );
         let has_advanced = !matches!(progress, Progress::Wait(_));
         if let Progress::End(end) = progress {
             self.end_move(cx, end);

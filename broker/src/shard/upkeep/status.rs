@@ -1,4 +1,4 @@
-//! Publishes which of this shard's replicas are faulty or moving, for `doctor` and the admin page.
+//! Publishes which of this shard's replicas are faulty, moving or waiting, for `doctor` and the admin page.
 
 use std::sync::Arc;
 
@@ -12,10 +12,12 @@ use crate::shard::upkeep::UpkeepMut;
 impl UpkeepMut<'_> {
     /// Publishes the moves and the faults. If a reader holds the lock of a list right now, the next
     /// call publishes that list.
-    pub(crate) fn publish_status(&self, cx: &Context) {
+    pub(crate) fn publish_status(&mut self, cx: &Context) {
         let moves = self.state.moves.requested().filter_map(|id| self.describe_move(cx, id));
         cx.counters.dir_moves.publish(Arc::new(moves.collect()));
         cx.counters.replica_faults.publish(Arc::new(self.faults(cx)));
+        self.state.waits.publish(cx, self.replicas.partitions());
+        cx.counters.compression_stages.publish(Arc::new(self.compression_stages(cx)));
     }
 
     fn describe_move(&self, cx: &Context, id: PartitionId) -> Option<DirMoveReport> {

@@ -31,6 +31,13 @@ impl Room {
         room.spare().saturating_sub(room.tolerance() / 2)
     }
 
+    /// Returns how much compressed segments may grow when they become original bytes again.
+    pub(crate) fn for_originals(budget: &DiskBudget) -> u64 {
+        let usage = budget.expected_usage();
+        let room = Self::new(usage, budget.logs().bytes);
+        usage.growth_bytes_max().min(room.spare().saturating_add(room.tolerance()))
+    }
+
     /// Takes what compression will save out of the excess, so that it is not deleted. Enough
     /// excess remains to keep producers and compression itself working meanwhile.
     pub(crate) fn expecting(self, saving: u64, headroom: u64) -> Self {

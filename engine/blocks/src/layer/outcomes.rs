@@ -4,15 +4,21 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use millrace_engine::segment::DELETED_SUFFIX;
 use millrace_io::{Completion, DirEntry, FileRef, IoError, IoErrorKind, Op, Token};
 
+use super::intent::Change;
 use super::{Event, SegmentFiles};
 use crate::changes::{self, ChangeError};
 use crate::compress::Compressed;
 use crate::file::{CompressedFile, StoredFile};
 use crate::readers::Load;
 use crate::{CompressedName, listing};
+
+/// An operation that waits for a change of its segment.
+pub(super) struct Waiting<M> {
+    pub(super) op: Op<M>,
+    pub(super) change: Change,
+}
 
 /// The result of a task. Each path is that of a segment's `.log` file.
 pub(super) enum Outcome<M> {
@@ -22,15 +28,22 @@ pub(super) enum Outcome<M> {
     Opened(Token, PathBuf, CompressedName, Result<StoredFile, IoError>),
     OpenedOriginal(Token, PathBuf, Result<(FileRef, u64), IoError>),
     Replaced(PathBuf, Compressed, Result<(), ChangeError>),
-    Deleted(Op<M>, PathBuf, Result<(), ChangeError>),
-    /// There is no file if the operation would have changed nothing.
-    Restored(Op<M>, PathBuf, CompressedName, Result<Option<FileRef>, ChangeError>),
+    Deleted {
+        waiting: Waiting<M>,
+        segment: PathBuf,
+        is_renamed: bool,
+        result: Result<(), ChangeError>,
+    },
+    /// The result is false if the write needs the `.log` file.
+    Written(Waiting<M>, Arc<CompressedFile>, Result<bool, IoError>),
+    Restored(Waiting<M>, PathBuf, CompressedName, Result<FileRef, ChangeError>),
 }
 
 impl<M: Send + 'static> SegmentFiles<M> {
     pub(super) fn on_outcome(&mut self, outcome: Outcome<M>) {
         match outcome {
             Outcome::Loaded(load, result) => {
+                self.decoded_bytes += u64::from(load.entry.header.original_bytes());
                 self.readers.on_loaded(&load, result, &mut self.output);
             }
             Outcome::Listed(token, result, duplicates) => {
@@ -58,7 +71,7 @@ impl<M: Send + 'static> SegmentFiles<M> {
                 self.events.push_back(Event::Replaced(result));
                 self.release_held();
             }
-            Outcome::Deleted(op, segment, result) => {
+            Outcome::Deleted { waiting, segment, is_renamed, result } => {
                 let result = self.end_change(&segment, result);
                 if result.err().is_none_or(|error| error.kind == IoErrorKind::NotFound) {
                     self.catalog.remove(&segment);
@@ -66,20 +79,35 @@ impl<M: Send + 'static> SegmentFiles<M> {
 
                 // The operator may have put the `.log` file back, which must go too.
                 match result {
-                    Ok(()) if deleted_name(&op).is_none() => self.dispatch(op),
-                    Err(error) if error.kind == IoErrorKind::NotFound => self.dispatch(op),
-                    Ok(()) | Err(_) => self.complete(op, result),
+                    Ok(()) if !is_renamed => self.dispatch(waiting.op),
+                    Err(error) if error.kind == IoErrorKind::NotFound => self.dispatch(waiting.op),
+                    Ok(()) | Err(_) => self.complete(&waiting, result),
                 }
                 self.release_held();
             }
-            Outcome::Restored(op, segment, name, result) => {
+            Outcome::Written(waiting, file, Ok(false)) => {
+                self.restore(waiting, file.segment.clone(), file.name);
+            }
+            Outcome::Written(waiting, file, result) => {
+                // The cache may hold the placeholders of the repaired blocks.
+                for handle in self.handles(&file.segment, file.name) {
+                    self.cache.remove_file(handle.id());
+                }
+                self.changing.retain(|other| *other != file.segment);
+                self.complete(&waiting, result.map(drop));
+                self.release_held();
+            }
+            Outcome::Restored(waiting, segment, name, result) => {
                 match self.end_change(&segment, result) {
-                    Ok(Some(file)) => {
-                        self.redirect_handles(&segment, name, &file);
+                    Ok(file) => {
+                        // All handles of the segment must see the changes to its restored file.
+                        for handle in self.handles(&segment, name) {
+                            handle.restored.get_or_init(|| file.clone());
+                        }
                         self.on_restored(&segment, name);
-                        self.dispatch(op);
+                        self.dispatch(waiting.op);
                     }
-                    result => self.complete(op, result.map(drop)),
+                    Err(error) => self.complete(&waiting, Err(error)),
                 }
                 self.release_held();
             }
@@ -158,13 +186,13 @@ impl<M: Send + 'static> SegmentFiles<M> {
         file.into_ref()
     }
 
-    /// Makes all handles of a segment see the changes to its restored file.
-    fn redirect_handles(&self, segment: &Path, name: CompressedName, restored: &FileRef) {
-        for file in self.open_files.iter().filter_map(Weak::upgrade) {
-            if file.name == name && file.segment == segment {
-                file.restored.get_or_init(|| restored.clone());
-            }
-        }
+    fn handles(
+        &self,
+        segment: &Path,
+        name: CompressedName,
+    ) -> impl Iterator<Item = Arc<CompressedFile>> {
+        let open = self.open_files.iter().filter_map(Weak::upgrade);
+        open.filter(move |file| file.name == name && file.segment == segment)
     }
 
     fn on_restored(&mut self, segment: &Path, name: CompressedName) {
@@ -173,34 +201,6 @@ impl<M: Send + 'static> SegmentFiles<M> {
     }
 }
 
-fn dir_of(segment: &Path) -> &Path {
+pub(super) fn dir_of(segment: &Path) -> &Path {
     segment.parent().expect("a segment is in a directory")
-}
-
-/// Returns the destination of an operation that renames a file to `.deleted`.
-pub(super) fn deleted_name<M>(op: &Op<M>) -> Option<&PathBuf> {
-    let Op::Rename { to, .. } = op else { return None };
-    to.to_string_lossy().ends_with(DELETED_SUFFIX).then_some(to)
-}
-
-/// Returns the completion of an operation that has failed, or that returns no value.
-#[expect(clippy::wildcard_enum_match_arm, reason = "no other operation ends in this layer")]
-pub(super) fn completion_of<M>(op: Op<M>, result: Result<(), IoError>) -> Completion<M> {
-    match op {
-        Op::Write { token, chunks, .. }
-        | Op::WriteBulk { token, chunks, .. }
-        | Op::WriteBackground { token, chunks, .. } => Completion::Wrote { token, chunks, result },
-        Op::ReadWhole { token, .. } => {
-            Completion::Read { token, result: result.map(|()| Bytes::new()) }
-        }
-        Op::Sync { token, .. }
-        | Op::Prefetch { token, .. }
-        | Op::Allocate { token, .. }
-        | Op::Truncate { token, .. }
-        | Op::WriteWhole { token, .. }
-        | Op::Rename { token, .. }
-        | Op::Remove { token, .. }
-        | Op::Touch { token, .. } => Completion::Done { token, result },
-        _ => unreachable!("the operation does not apply to a segment"),
-    }
 }

@@ -76,6 +76,19 @@ fn clocks_that_step_together_expire_nothing() {
 }
 
 #[test]
+fn a_shortened_replica_is_not_emptied_while_its_leader_is_silent() {
+    check(13);
+}
+
+#[test]
+fn background_work_never_fills_a_disk() {
+    for seed in 0..2 {
+        let outcome = millrace_sim::cluster::service::space::play(seed, None);
+        assert_eq!(outcome.violation, None, "millrace-sim --space --seeds 1 --start {seed}");
+    }
+}
+
+#[test]
 fn compressed_segments_let_a_disk_hold_more_than_its_size() {
     let outcome = play(24, None);
     assert_eq!(outcome.violation, None);

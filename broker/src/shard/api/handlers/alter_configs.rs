@@ -3,6 +3,8 @@
 //! The broker validates a change before it goes to the controller: it checks the broker id, and
 //! that each name appears once and has a value. Source: KIP-226, KIP-339.
 
+mod space;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -28,7 +30,7 @@ use crate::config::resources::{
     check_broker_value, check_client_match, check_cluster_value, check_group_times,
     check_group_value,
 };
-use crate::config::tables::broker_key;
+use crate::config::tables::{broker_key, topic_key};
 use crate::config::{ListenerSecurity, View, base_name, connections};
 use crate::logging::{LogLevel, LogLevels, target};
 use crate::shard::api::Handler;
@@ -188,16 +190,23 @@ impl Handler<'_> {
 
         if self.must_forward(&request) {
             // The request is forwarded unchanged, so the controller would also apply a broker
-            // resource whose outcome this broker has already decided.
+            // resource whose outcome this broker has already decided, or a change that it has no room for.
             let broker_kinds = [ResourceType::Broker.id(), ResourceType::BrokerLogger.id()];
-            let has_decided_resource = plans
-                .iter()
-                .any(|(resource, plan)| broker_kinds.contains(&resource.kind) && plan.is_err());
+            let has_decided_resource = plans.iter().any(|(resource, plan)| {
+                plan.as_ref().is_err_and(|outcome| {
+                    broker_kinds.contains(&resource.kind) || space::is_refusal(outcome)
+                })
+            });
             if !has_decided_resource {
                 return self.forward(&request);
             }
-            let reason =
-                "not changed because the request also has a broker resource; send it separately";
+            let lacks_room =
+                plans.iter().any(|(_, plan)| plan.as_ref().is_err_and(space::is_refusal));
+            let reason = if lacks_room {
+                "not changed because another change in the request was refused; send it separately"
+            } else {
+                "not changed because the request also has a broker resource; send it separately"
+            };
             return self.reply_altered(&request.to, plans, || invalid_request(reason));
         }
 
@@ -318,6 +327,7 @@ impl Handler<'_> {
             Ok(AlterConfig { name: name.clone(), op, value: value.clone() })
         });
         let changes = changes.collect::<Result<_, Outcome>>()?;
+        self.check_space(to, kind, resource)?;
 
         Ok(AlterResource {
             resource: ConfigResource { kind, name: resource.name.clone() },
@@ -583,9 +593,9 @@ fn altered(to: &ReplyTo, before: Option<&Overrides>, resource: &Resource) -> Ove
             (Some(AlterOp::Set), Some(value)) => after.insert(name.clone(), value.clone()),
             (Some(op @ (AlterOp::Append | AlterOp::Subtract)), Some(value)) => {
                 // The controller refuses these operations for other types.
-                let Some(key) = broker_key(name).filter(|key| key.kind == ConfigKind::List) else {
-                    continue;
-                };
+                let is_topic = resource.kind == ResourceType::Topic.id();
+                let key = if is_topic { topic_key(name) } else { broker_key(name) };
+                let Some(key) = key.filter(|key| key.kind == ConfigKind::List) else { continue };
                 let list = after.get(name).map_or(key.default.unwrap_or(""), String::as_str);
                 after.insert(name.clone(), edit_list(op, list, value))
             }

@@ -12,9 +12,11 @@
 
 mod cached_read;
 mod kept;
+mod replay;
 mod response;
 mod subscription;
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use millrace_authorizer::Operation;
@@ -29,6 +31,7 @@ use millrace_replication::image::Topic;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::{Reader, Uuid, WireError};
 
+pub(crate) use self::replay::REPLAY_SWEEP_TIMER;
 pub(crate) use self::subscription::Subscription;
 use self::subscription::{Fetch, FetchKind, Requester};
 use crate::metrics::backpressure::Resource;
@@ -69,6 +72,7 @@ pub(crate) struct Fetches {
     spare_partitions: usize,
     /// The slots of the partitions in the response that is being built.
     included: Vec<u32>,
+    replays: replay::Replays,
 }
 
 impl Fetches {
@@ -85,6 +89,7 @@ impl Fetches {
             spare: Vec::new(),
             spare_partitions: 0,
             included: Vec::new(),
+            replays: replay::Replays::default(),
         }
     }
 }
@@ -216,6 +221,7 @@ impl Handler<'_> {
             deadline: if may_wait { Some(self.cx.now.mono.plus_ms(wait_ms)) } else { None },
             has_read: false,
             parked: None,
+            has_deferred: Cell::new(false),
         }
     }
 
@@ -271,6 +277,7 @@ impl Handler<'_> {
             part.result = id.err().map(Err);
             part.is_stale = true;
             part.was_woken = false;
+            part.may_decode = false;
         });
 
         if fetch.is_follower {
@@ -313,6 +320,13 @@ impl Handler<'_> {
             fetch.to.park_ns += now.since(parked);
         }
         if !fetch.has_read || subscription.is_woken && !subscription.is_enough() {
+            subscription.read(self.cx, self.replicas, key);
+        }
+
+        if subscription.in_flight == 0
+            && subscription.fetch.as_ref().is_some_and(|fetch| fetch.has_deferred.take())
+        {
+            self.api.fetches.replays.admit(self.cx, &mut self.api.deadlines, subscription);
             subscription.read(self.cx, self.replicas, key);
         }
 

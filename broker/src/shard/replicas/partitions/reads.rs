@@ -68,9 +68,13 @@ impl Replicas {
         let bytes_max = if is_throttled { 0 } else { read.bytes_max };
         let request = ReadRequest { bytes_max, ..partition.read_request(read, ticket) };
 
-        let log = &mut self.partitions.at_mut(slot)?.log;
+        let Partition { log, findings, .. } = self.partitions.at_mut(slot)?;
         let outcome = if let Some(outcome) = log.read_recent(cx.now, request) {
             outcome
+        } else if !read.may_decode
+            && (log.local_start_offset()..findings.compressed_end).contains(&request.offset)
+        {
+            return self.defer_read(cx, slot, read);
         } else {
             let outcome = log.read(cx.now, request, &mut cx.ops);
             self.partitions.touch(slot);
@@ -85,6 +89,26 @@ impl Replicas {
             self.record_follower_fetch(cx, id, fetched);
         }
         self.end_read(cx, slot, ticket, read, outcome)
+    }
+
+    /// Returns only the offsets of a partition whose records would have to be decoded.
+    #[cold]
+    fn defer_read(
+        &mut self,
+        cx: &mut Context,
+        slot: u32,
+        read: &PartitionRead,
+    ) -> Option<Result<ReadDone, ErrorCode>> {
+        let partition = self.partitions.at(slot)?;
+        let has_all_deletions = partition.log.has_deletions_from(Offset(read.offset));
+        let done = ReadDone { is_deferred: true, has_all_deletions, ..partition.offsets() };
+
+        if let Some(fetched) = read.follower
+            && !read.is_repeated
+        {
+            self.record_follower_fetch(cx, partition.id, fetched);
+        }
+        Some(Ok(done))
     }
 
     /// Turns the log's outcome into a result and registers the waiter, or parks a pending read.
@@ -177,6 +201,11 @@ impl Replicas {
             }
             // The reader retries until a complete replica leads, instead of skipping them.
             return Some(Err(ErrorCode::KafkaStorageError));
+        }
+
+        // The leader may have the offset, and OFFSET_OUT_OF_RANGE would make a consumer skip records.
+        if !partition.is_leading() && partition.is_outside_isr(cx) {
+            return Some(Err(ErrorCode::NotLeaderOrFollower));
         }
 
         let remote = log.log_start_offset()..log.local_start_offset();

@@ -5,17 +5,25 @@ use std::collections::BTreeMap;
 use millrace_engine::scrub::SegmentExtent;
 use millrace_engine::{Log, Offset};
 use millrace_io::Mono;
-use millrace_replication::BrokerId;
 
 use crate::shard::context::Context;
 use crate::shard::replicas::{Compression, Partition};
 
-/// A replica that catches up pauses while this many closed segments wait for their compression.
-const CATCH_UP_SEGMENTS_MAX: usize = 2;
+/// Unless `segment.ms` is set, a segment closes at this age in milliseconds if it has this size. A smaller
+/// one would save less than the files of the next one cost.
+const EARLY_ROLL_MS: u64 = 6 * 3_600_000;
+const EARLY_ROLL_BYTES_MIN: u64 = 1 << 20;
+/// A segment of this size closes at `segment.ms` even without a further write.
+const ROLL_BYTES_MIN: u64 = 64 << 10;
+/// On a disk that is low on space, a segment closes after this many milliseconds without a write.
+const QUIET_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Uncompressed {
     pub(super) lag_ms: u64,
+    /// Whether a segment may close before `segment.ms`.
+    pub(super) closes_early: bool,
+    pub(super) is_disk_low: bool,
     /// The segments below this offset are compressed, incompressible or postponed.
     next: Offset,
     /// When those that were restored or found damaged are tried again, by base offset.
@@ -93,9 +101,6 @@ impl Uncompressed {
         cx: &Context,
         partition: &Partition,
     ) -> Option<(SegmentExtent, i64)> {
-        if !partition.is_open() {
-            return None;
-        }
         let is_urgent = self.is_urgent(cx, partition);
         let log = &partition.log;
         let is_compressed = |base| cx.segment_files.catalog().contains(&log.spec().dir, base);
@@ -131,7 +136,7 @@ impl Uncompressed {
 
     /// Whether compression waits neither for the lag nor for idle time.
     pub(super) fn is_urgent(&self, cx: &Context, partition: &Partition) -> bool {
-        self.skips_lag || partition.log.disk_usage().is_scarce() || is_outside_isr(cx, partition)
+        self.skips_lag || partition.log.disk_usage().is_scarce() || partition.is_outside_isr(cx)
     }
 
     /// Returns the length of the closed segments that have not been tried yet.
@@ -141,37 +146,44 @@ impl Uncompressed {
 
     /// Returns that length if even the oldest of those segments is within its lag.
     pub(super) fn lagging_bytes(&self, cx: &Context, log: &Log) -> u64 {
-        let written_ms =
-            self.waiting_segments(log).next().and_then(|oldest| log.settled_since_ms(oldest));
+        let written_ms = self.oldest_untried(log).and_then(|oldest| log.settled_since_ms(oldest));
         let is_recent = written_ms.is_some_and(|ms| cx.now.wall.0.abs_diff(ms) < self.lag_ms);
         if is_recent { self.backlog_bytes(log) } else { 0 }
     }
 
-    /// Returns the untried segments that wait for nothing but the compressor.
-    fn waiting_segments(&self, log: &Log) -> impl Iterator<Item = SegmentExtent> {
-        let first = if self.failed_until.is_none() { log.extent_from(self.next) } else { None };
-        std::iter::successors(first, |extent| log.extent_from(extent.end))
-            .take_while(|extent| log.settled_since_ms(*extent).is_some())
+    /// Returns that length unless an error or an uncommitted record holds the oldest segment up.
+    pub(super) fn queued_bytes(&self, log: &Log) -> u64 {
+        let is_committed = |oldest: SegmentExtent| oldest.end <= log.high_watermark();
+        if self.oldest_untried(log).is_some_and(is_committed) { self.backlog_bytes(log) } else { 0 }
     }
 
-    /// Records what a follower must know before it copies more.
-    pub(super) fn publish(&self, cx: &Context, partition: &mut Partition) {
-        let log = &partition.log;
-        let usage = log.disk_usage();
-        let is_too_large = usage.is_scarce() || self.backlog_bytes(log) > usage.free_bytes / 1024;
+    fn oldest_untried(&self, log: &Log) -> Option<SegmentExtent> {
+        if self.failed_until.is_none() { log.extent_from(self.next) } else { None }
+    }
 
-        partition.findings.awaits_compression = is_outside_isr(cx, partition)
-            && self.waiting_segments(log).nth(CATCH_UP_SEGMENTS_MAX - 1).is_some()
-            && is_too_large;
-        partition.findings.compression = if self.next <= log.local_start_offset() {
+    pub(super) fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
+    pub(super) fn progress(&self, log: &Log) -> Compression {
+        if self.next <= log.local_start_offset() {
             Compression::Untried
         } else {
             Compression::Tried
-        };
+        }
     }
-}
 
-fn is_outside_isr(cx: &Context, partition: &Partition) -> bool {
-    let own_id = BrokerId(cx.setup.node_id);
-    cx.partition_metadata(partition.id).is_some_and(|metadata| !metadata.isr.contains(&own_id))
+    /// Whether the active segment should close, so that it can be compressed.
+    pub(super) fn should_roll(&self, cx: &Context, log: &Log) -> bool {
+        let Some(active) = log.active_age(cx.now) else { return false };
+        let age_ms = active.span_ms.saturating_add(active.idle_ms);
+        let is_quiet = active.idle_ms >= QUIET_MS;
+
+        if active.bytes >= EARLY_ROLL_BYTES_MIN
+            && (self.closes_early && age_ms > EARLY_ROLL_MS || self.is_disk_low && is_quiet)
+        {
+            return true;
+        }
+        active.bytes >= ROLL_BYTES_MIN && is_quiet && age_ms > log.spec().config.segment_ms
+    }
 }

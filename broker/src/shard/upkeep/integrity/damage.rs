@@ -13,6 +13,8 @@ use crate::shard::context::PartitionId;
 /// The pause after the first failed repair, ms, and how often it doubles.
 const RETRY_MS: u64 = 1_000;
 const RETRY_DOUBLINGS_MAX: u32 = 4;
+/// The longest pause between two attempts, ms.
+pub(in crate::shard::upkeep) const RETRY_MS_MAX: u64 = RETRY_MS << RETRY_DOUBLINGS_MAX;
 /// A replica whose repair in place takes longer leaves the ISR meanwhile, ms.
 const BRIEF_REPAIR_MS: u64 = 5_000;
 /// A replica is rebuilt after fetched batches fail to fit its segment this many times in a row.

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use millrace_engine::{LeaderEpoch, Offset, RebuildPermit, RebuildRefusal};
+use millrace_engine::{LeaderEpoch, Offset, RebuildPermit, RebuildRefusal, Shortfall};
 use millrace_io::{Mono, ShardId};
 use millrace_replication::BrokerId;
 use tracing::{info, warn};
@@ -23,6 +23,7 @@ use crate::shard::replicas::sizes::stored_bytes;
 use crate::shard::replicas::{Integrity, Mismatch, Partition, Partitions};
 use crate::shard::upkeep::compaction::checkpoints::CleanerKey;
 use crate::shard::upkeep::integrity::damage::{DamagedSegments, Remedy};
+use crate::shard::upkeep::waits::{Waits, Work};
 use crate::shard::upkeep::{UpkeepMessage, UpkeepMut};
 
 /// How long a replica stays outside the ISR before it is emptied, ms. The leader may still have
@@ -31,6 +32,8 @@ const OUTSIDE_MS: u64 = 1_000;
 /// How long a rebuild waits for space before it does without the old copy, ms. The previous rebuild's
 /// old copy may still be being deleted.
 const SPACE_WAIT_MS: u64 = 5_000;
+/// A rebuild begins only if the leader has responded within this time, ns.
+const LEADER_SILENCE_NS_MAX: u64 = 3_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -172,6 +175,7 @@ impl Rebuilds {
         cx: &Context,
         partition: &Partition,
         mismatch: Option<Mismatch>,
+        waits: &mut Waits,
     ) -> Option<Disposal> {
         let id = partition.id;
         let Some(budget) = cx.disk_budgets.get(partition.log_dir) else {
@@ -194,9 +198,14 @@ impl Rebuilds {
                 return None;
             }
             Err(RebuildRefusal::NoSpace) => {
-                if !self.has_waited_for_space(cx, partition)
-                    || !is_superseded(cx, partition, mismatch)
-                {
+                if !self.has_waited_for_space(cx, partition) {
+                    return None;
+                }
+                if !is_superseded(cx, partition, mismatch) {
+                    let room = budget.expected_usage().growth_bytes_max();
+                    let available = room.saturating_sub(budget.reserved_growth_bytes());
+                    let shortfall = Shortfall::check(bytes, available).err()?;
+                    waits.record(cx, partition, Work::Rebuild, shortfall, OUTSIDE_MS);
                     return None;
                 }
                 (budget.begin_rebuild(0).ok()?, Disposal::Delete)
@@ -354,7 +363,9 @@ impl UpkeepMut<'_> {
         let partition = self.replicas.partitions().get(id).expect("a removed replica has no stage");
         let is_needed = mismatch.is_some()
             || self.state.scrubber.damaged().remedy(cx.now.mono, id) == Some(Remedy::Rebuild);
-        let is_possible = partition.follows_complete_leader()
+        // The metadata may name a leader that is dead, and will return without its records.
+        let recently = Mono(cx.now.mono.0.saturating_sub(LEADER_SILENCE_NS_MAX));
+        let is_possible = partition.has_complete_leader_since(since.max(recently))
             && partition.is_open()
             && cx.now.mono >= since.plus_ms(OUTSIDE_MS)
             && !cx.is_stopping()
@@ -363,7 +374,9 @@ impl UpkeepMut<'_> {
             return;
         }
 
-        if let Some(disposal) = self.state.rebuilds.admit(cx, partition, mismatch) {
+        if let Some(disposal) =
+            self.state.rebuilds.admit(cx, partition, mismatch, &mut self.state.waits)
+        {
             self.rebuild(cx, id, mismatch, disposal);
         }
     }

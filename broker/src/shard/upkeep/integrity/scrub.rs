@@ -17,24 +17,27 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use millrace_blocks::block::BLOCK_BYTES;
 use millrace_engine::scrub::{Boundary, CRC_MISMATCH, Damage, Repair, Scrub, SegmentExtent};
 use millrace_engine::segment::{SKIP_SUFFIX, file_name, log_name};
-use millrace_engine::{BatchIter, BatchView, Log, Offset};
+use millrace_engine::{BatchIter, BatchView, Log, Offset, SpaceUse};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Completion, Computed, FileRef, IoErrorKind, Mono, Op, OpenMode, Token, Work};
 use millrace_replication::BrokerId;
 use tracing::{error, info};
 
-use super::damage::{Attempt, DamagedSegments, Remedy, SegmentKey};
+use super::damage::{Attempt, DamagedSegments, RETRY_MS_MAX, Remedy, SegmentKey};
 use super::progress::{Progress, ProgressFile};
 use crate::logging::target;
 use crate::shard::context::{Context, MessageBatch, PartitionId, TokenOwner};
 use crate::shard::network::Network;
+use crate::shard::replicas::sizes::within_segment;
 use crate::shard::replicas::{Replicas, repair_sources};
 use crate::shard::upkeep::Timer;
 use crate::shard::upkeep::compaction::Compactions;
 use crate::shard::upkeep::integrity::repair::{begin_repair_fetch, end_repair_fetch};
 use crate::shard::upkeep::moves::Moves;
+use crate::shard::upkeep::waits::{self, Waits};
 
 /// The longest delay before the first pass and between reads of the settings.
 const RETRY_MS: u64 = 60_000;
@@ -75,6 +78,8 @@ struct Job {
     step: Step,
     /// Replicas that were not tried yet for the current damage.
     sources: Vec<BrokerId>,
+    /// The batches that the current replica has sent so far, and the offset after them.
+    partial: Option<(Vec<u8>, Offset)>,
     /// The best result of the replicas that were tried.
     attempt: Attempt,
     /// How the file is opened for a repair.
@@ -115,6 +120,7 @@ impl Job {
             file_bytes: 0,
             step: Step::Throttled,
             sources: Vec::new(),
+            partial: None,
             attempt: Attempt::NoSource,
             repair_mode: OpenMode::ReadWrite,
             is_cancelled: false,
@@ -123,6 +129,25 @@ impl Job {
 
     const fn key(&self) -> SegmentKey {
         (self.id, self.scrub.segment().base)
+    }
+
+    /// Collects fetched batches until they cover a block, which can then be repaired without more space.
+    /// A response ends with the source's segment. Returns `None` if another fetch is needed.
+    fn complete_block(&mut self, fetched: &[u8]) -> Option<Bytes> {
+        let (mut bytes, _) = self.partial.take().unwrap_or_default();
+        let mut next = None;
+        for batch in BatchIter::new(fetched).take_while(BatchView::has_valid_crc) {
+            bytes.extend_from_slice(batch.bytes);
+            next = Some(batch.header.next_offset());
+        }
+
+        match next {
+            Some(next) if next < self.scrub.segment().end && bytes.len() < BLOCK_BYTES as usize => {
+                self.partial = Some((bytes, next));
+                None
+            }
+            Some(_) | None => Some(bytes.into()),
+        }
     }
 
     /// Returns the first damaged offset that another replica can have.
@@ -166,6 +191,7 @@ pub(in crate::shard::upkeep) struct ScrubberMut<'a> {
     pub replicas: &'a mut Replicas,
     pub compactions: &'a mut Compactions,
     pub moves: &'a mut Moves,
+    pub waits: &'a mut Waits,
     pub deadlines: &'a mut Deadlines<Timer>,
 }
 
@@ -246,6 +272,12 @@ impl ScrubberMut<'_> {
             .filter(|partition| !partition.has_failed())?
             .log;
         (log.has_extent(job.scrub.segment()) && !job.is_cancelled).then_some(log)
+    }
+
+    /// Returns what original bytes of a job's segment take on the disk.
+    fn stored_bytes(&self, cx: &Context, job: &Job, bytes: u64) -> u64 {
+        let base = job.scrub.segment().base;
+        self.log_of(job).map_or(bytes, |log| within_segment(cx, log, base, bytes))
     }
 
     /// Whether a job works on known damage. Readers wait for it, so the rate does not apply.
@@ -508,7 +540,7 @@ impl ScrubberMut<'_> {
                 {
                     cx.ops.push(Op::DropCache { file, position, length });
                 }
-                cx.counters.scrub_bytes.add(length);
+                cx.counters.scrub_bytes.add(self.stored_bytes(cx, &job, length));
 
                 let work = Work::new((job.scrub, bytes), |(scrub, bytes)| scrub.verify(&bytes));
                 cx.ops.push(Op::Compute { token: TOKEN, work });
@@ -570,7 +602,7 @@ impl ScrubberMut<'_> {
 
         let mut ms = 0;
         if rate > 0 && !self.is_repair(&job) {
-            limiter.charge(cx.now.mono, rate, bytes.into());
+            limiter.charge(cx.now.mono, rate, self.stored_bytes(cx, &job, bytes.into()));
             ms = limiter.delay_ns(cx.now.mono, rate) / 1_000_000;
         }
 
@@ -634,6 +666,10 @@ impl ScrubberMut<'_> {
             return self.wake_in(cx, 0);
         };
 
+        self.fetch_from(cx, network, source, Job { partial: None, ..job });
+    }
+
+    fn fetch_from(&mut self, cx: &Context, network: &mut Network, source: BrokerId, job: Job) {
         self.state.job = Some(Job { step: Step::Fetching(source), ..job });
         begin_repair_fetch(cx, network, source);
         self.wake_in(cx, FETCH_TIMEOUT_MS);
@@ -650,7 +686,7 @@ impl ScrubberMut<'_> {
         if !is_waiting {
             return None;
         }
-        Some((job.id, job.wanted(log)))
+        Some((job.id, job.partial.as_ref().map_or_else(|| job.wanted(log), |(_, next)| *next)))
     }
 
     /// Handles the batches that a replica sent for a repair. They are empty if the fetch failed.
@@ -667,6 +703,10 @@ impl ScrubberMut<'_> {
         let Some(mut job) = self.state.job.take_if(is_waiting) else { return };
         let segment = job.scrub.segment();
         let Some(log) = self.log_of(&job) else { return self.drop_job(cx, &job) };
+
+        let is_compressed = cx.segment_files.catalog().contains(&log.spec().dir, segment.base);
+        let fetched = if is_compressed { job.complete_block(&fetched) } else { Some(fetched) };
+        let Some(fetched) = fetched else { return self.fetch_from(cx, network, source, job) };
         let Some(first) = BatchIter::new(&fetched).next().filter(BatchView::has_valid_crc) else {
             return self.try_next_source(cx, network, job);
         };
@@ -682,28 +722,19 @@ impl ScrubberMut<'_> {
         self.state.job = Some(Job { step: Step::OpeningToRepair(source, fetched), ..job });
     }
 
-    /// Counts what a patch that ends at byte `end` adds to its file. Returns false if that would
-    /// take the disk's headroom.
-    fn reserve_space(&self, cx: &Context, job: &Job, end: u64) -> bool {
+    /// Counts what a patch that ends at byte `end` adds to its file. Returns false if it must wait for space.
+    fn reserve_space(&mut self, cx: &Context, job: &Job, end: u64) -> bool {
         let bytes = end.saturating_sub(job.file_bytes);
-        let budget = self
-            .replicas
-            .partitions()
-            .get(job.id)
-            .and_then(|partition| cx.disk_budgets.get(partition.log_dir));
-        let Some(budget) = budget.filter(|_| bytes > 0) else { return true };
+        let Some(partition) = self.replicas.partitions().get(job.id) else { return false };
 
-        let has_room = budget.has_room_for(bytes + budget.usage().headroom_bytes());
-        if has_room {
-            budget.record_written(cx.id, bytes);
-        } else {
-            self.log_segment(
-                job,
-                Finding::Corruption,
-                "cannot be repaired until its disk has room",
-            );
+        match cx.reserve_space(partition.log_dir, SpaceUse::Growth, bytes) {
+            Ok(mut space) => space.record_written(bytes),
+            Err(shortfall) => {
+                self.waits.record(cx, partition, waits::Work::Repair, shortfall, RETRY_MS_MAX);
+                return false;
+            }
         }
-        has_room
+        true
     }
 
     /// Starts the operation that follows `step` in a repair.
@@ -766,6 +797,7 @@ impl ScrubberMut<'_> {
             }
             (Step::Syncing(source, bytes), Completion::Done { result: Ok(()), .. }) => {
                 cx.counters.segment_repairs.add(1);
+                self.waits.end(job.id, waits::Work::Repair);
                 self.moves.on_rewritten(job.id, segment.base);
                 let text = format!(
                     "was repaired at offset {}: {bytes} bytes from broker {source}",

@@ -11,7 +11,7 @@
 use std::path::PathBuf;
 
 use millrace_engine::copy::DirectoryCopy;
-use millrace_engine::{Log, Offset};
+use millrace_engine::{Log, Offset, Shortfall, SpaceReservation, SpaceUse};
 use millrace_io::{Completion, Details, IoError, IoErrorKind, Mono, Op};
 
 use super::held::HeldOps;
@@ -105,10 +105,16 @@ pub(super) struct Active {
     granted: Option<u32>,
     /// This is set while the log is frozen.
     held: Option<HeldOps>,
+    space: SpaceReservation,
 }
 
 impl Active {
-    pub(super) fn new(cx: &Context, partition: &Partition, future: Future) -> Self {
+    pub(super) fn new(
+        cx: &Context,
+        partition: &Partition,
+        future: Future,
+        space: SpaceReservation,
+    ) -> Self {
         let id = partition.id;
         let to = cx.setup.log_dirs[future.dir].path.clone();
         Self {
@@ -123,12 +129,11 @@ impl Active {
             to,
             name: partition.name(),
             stage: Stage::Create,
-            end: check_space(cx, future.dir, &partition.log)
-                .err()
-                .map(|error| End::Failed(error.to_string())),
+            end: None,
             not_before: Mono(0),
             granted: None,
             held: None,
+            space,
             future,
         }
     }
@@ -285,11 +290,9 @@ impl Active {
             cx.counters.log_dir_move_bytes.add(bytes);
 
             // Producers may have filled the destination since the move began.
-            if let Some(budget) = cx.disk_budgets.get(self.future.dir) {
-                budget.record_written(cx.id, bytes);
-                if !budget.has_room_for(bytes) {
-                    self.end = Some(End::Failed("its disk is full".to_owned()));
-                }
+            self.space.record_written(bytes);
+            if self.space.check(1).is_err() {
+                self.end = Some(End::Failed("its disk is full".to_owned()));
             }
         }
 
@@ -379,10 +382,22 @@ pub(super) struct NoSpace {
 pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), NoSpace> {
     let free =
         cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |space| space.bytes_usable);
-    let headroom = cx.disk_budgets.get(dir).map_or(0, |budget| budget.usage().headroom_bytes());
-    let free = free.saturating_sub(headroom).min(room_for_moves(cx, dir));
+    let usage = cx.disk_budgets.get(dir).map(|budget| budget.usage()).unwrap_or_default();
+    let free = free.min(usage.growth_bytes_max()).min(room_for_moves(cx, dir));
     let needed = stored_bytes(cx, log);
     if needed > free { Err(NoSpace { needed, free }) } else { Ok(()) }
+}
+
+/// Reserves the space of a move. It must not displace records under retention by disk either.
+pub(super) fn reserve_space(
+    cx: &Context,
+    dir: usize,
+    log: &Log,
+) -> Result<SpaceReservation, Shortfall> {
+    let bytes = stored_bytes(cx, log);
+    let reserved = cx.disk_budgets.get(dir).map_or(0, |budget| budget.reserved_growth_bytes());
+    Shortfall::check(bytes, room_for_moves(cx, dir).saturating_sub(reserved))?;
+    cx.reserve_space(dir, SpaceUse::Growth, bytes)
 }
 
 /// Returns how many of the `wanted` bytes the broker's throttle allows, and from when. A piece

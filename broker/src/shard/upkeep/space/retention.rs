@@ -61,7 +61,7 @@ enum Obstacle {
          room too; the node leaves its ISRs when the disk is full"
     )]
     OtherFiles,
-    #[error("the leaders of its largest topics are down, or do not use this setting")]
+    #[error("the leaders of its largest topics have not reported that they use this setting")]
     Leaders,
 }
 

@@ -25,7 +25,7 @@ pub enum Cause {
     Truncation,
     /// The log is truncated at the segment's base offset, which leaves the segment empty.
     TruncationAtBase,
-    /// A block of the segment is corrupt.
+    /// A block header and the table are corrupt, so the block cannot be repaired in place.
     Repair,
 }
 
@@ -107,7 +107,11 @@ impl Run {
         })?;
 
         if cause == Cause::Repair {
-            self.flip_bit(VICTIM, 1);
+            let (_, path) = self.segments(VICTIM).remove(1);
+            let disk = self.cluster.nodes[VICTIM].world.disk_mut();
+            let length = disk.content(&path).map_or(0, <[u8]>::len);
+            disk.flip_bit(&path, 0);
+            disk.flip_bit(&path, length - 5);
             return Ok(());
         }
         self.expected.retain(|key, _| *key < common_end);

@@ -30,9 +30,9 @@ use crate::cluster::{Cluster, Parameters, REPLICAS, SECOND};
 use crate::compression;
 use crate::outcome::Outcome;
 
-const TOPIC: &str = "kept";
-const OTHER_TOPIC: &str = "other";
-const MIB: u64 = 1 << 20;
+pub(super) const TOPIC: &str = "kept";
+pub(super) const OTHER_TOPIC: &str = "other";
+pub(super) const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 24 * MIB;
 const RECORD_BYTES: usize = 64 << 10;
 const DAY_MS: i64 = 86_400_000;
@@ -40,7 +40,7 @@ const DAY_MS: i64 = 86_400_000;
 type Part = fn(&mut Run, usize) -> Checked;
 
 /// Consecutive seeds play these in turn. Each gets the index of the troubled node.
-const PARTS: [(&str, Part); 13] = [
+const PARTS: [(&str, Part); 14] = [
     ("foreign file", Run::foreign_file),
     ("shortened leader", Run::shortened_leader),
     ("small disk", Run::small_disk),
@@ -54,6 +54,7 @@ const PARTS: [(&str, Part); 13] = [
     ("lowered size", Run::lowered_size),
     ("equal other files", Run::equal_other_files),
     ("stepped clocks", Run::stepped_clocks),
+    ("shortened survivor", Run::shortened_survivor),
 ];
 
 /// Checks between any two steps that no partition has lost a record.
@@ -131,7 +132,7 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     run.cluster.finish(result.err().map(|violation| format!("{name}: {violation}")), report)
 }
 
-fn require(condition: bool, expectation: &str) -> Checked {
+pub(super) fn require(condition: bool, expectation: &str) -> Checked {
     if condition { Ok(()) } else { Err(format!("expected that {expectation}")) }
 }
 
@@ -139,7 +140,7 @@ fn partitions(cluster: &Cluster) -> impl Iterator<Item = &Partition> {
     cluster.image().topic(TOPIC).into_iter().flat_map(|topic| topic.partitions())
 }
 
-fn is_in_sync(cluster: &Cluster) -> bool {
+pub(super) fn is_in_sync(cluster: &Cluster) -> bool {
     cluster.nodes.iter().all(Node::is_serving)
         && partitions(cluster).all(|partition| partition.isr.len() == partition.replicas.len())
 }
@@ -156,7 +157,7 @@ fn stored_mib(node: &Node) -> u64 {
     logs(node).map(Log::size_bytes).sum::<u64>() / MIB
 }
 
-fn gauge(node: &Node, select: fn(&Counters) -> &Counter) -> u64 {
+pub(super) fn gauge(node: &Node, select: fn(&Counters) -> &Counter) -> u64 {
     node.counters().map(|counters| select(&counters).get()).sum()
 }
 
@@ -170,7 +171,7 @@ const fn next(node: usize) -> usize {
 
 impl Run {
     /// Creates a topic on `count` nodes from `first` on, each of which leads one partition.
-    fn create_on(&mut self, name: &str, first: usize, count: usize) -> Checked {
+    pub(super) fn create_on(&mut self, name: &str, first: usize, count: usize) -> Checked {
         let nodes_of =
             |leader| (0..count).map(move |step| (first + (leader + step) % count) % REPLICAS);
         let min_isr = if count == REPLICAS { "2" } else { "1" };
@@ -185,7 +186,7 @@ impl Run {
         self.idle(2)
     }
 
-    fn idle(&mut self, seconds: u64) -> Checked {
+    pub(super) fn idle(&mut self, seconds: u64) -> Checked {
         (0..10 * seconds).try_for_each(|_| self.pause(100))
     }
 
@@ -220,7 +221,7 @@ impl Run {
     }
 
     /// Stops or kills a node, and waits until it is in sync again.
-    fn bounce(&mut self, node: usize) -> Checked {
+    pub(super) fn bounce(&mut self, node: usize) -> Checked {
         if self.cluster.rng.chance_per_mille(500) {
             self.cluster.nodes[node].stop();
         } else {
@@ -363,6 +364,30 @@ impl Run {
         self.read(TOPIC, 0, 0)
     }
 
+    /// The only other replica with the latest records dies before the shortened one starts.
+    fn shortened_survivor(&mut self, troubled: usize) -> Checked {
+        let leader = next(troubled);
+        let topic = assigned_topic(TOPIC, std::iter::once([leader, troubled]));
+        self.create_topic(0, topic)?;
+        self.idle(2)?;
+        self.fill(TOPIC, 6, 0)?;
+
+        self.cluster.rules.set_stale(Some(troubled));
+        self.cluster.nodes[leader].kill(u64::MAX);
+        self.shorten(troubled);
+        self.cluster.nodes[troubled].resume();
+        self.idle(25)?;
+        let node = &self.cluster.nodes[troubled];
+        require(gauge(node, |counters| &counters.replica_rebuilds) == 0, "it keeps its records")?;
+
+        self.cluster.nodes[leader].resume();
+        self.until("both replicas are complete", |cluster| {
+            is_in_sync(cluster) && !logs(&cluster.nodes[troubled]).any(Log::is_shortened)
+        })?;
+        self.cluster.rules.set_stale(None);
+        Ok(())
+    }
+
     fn small_disk(&mut self, troubled: usize) -> Checked {
         self.guard = None;
         self.replace_disk(troubled, DISK_BYTES / 2)?;
@@ -380,7 +405,7 @@ impl Run {
         self.until("the small node is in sync again", is_in_sync)
     }
 
-    fn replace_disk(&mut self, node: usize, bytes: u64) -> Checked {
+    pub(super) fn replace_disk(&mut self, node: usize, bytes: u64) -> Checked {
         self.take_down(node)?;
         let node = &mut self.cluster.nodes[node];
         node.restore_disk(&[]);
@@ -403,6 +428,14 @@ impl Run {
         let waiting =
             gauge(&self.cluster.nodes[troubled], |counters| &counters.copies_awaiting_room);
         require(waiting > 0, "the copies wait")?;
+        for index in 0..3 {
+            let end = self.cluster.nodes[next(troubled)].logs_of(TOPIC).find(|log| log.0 == index);
+            let request =
+                fetch_request(TOPIC, index, end.map_or(0, |(_, log)| log.high_watermark().0));
+            let response = self.call_node(troubled, &request, 12)?;
+            let code = response.map(|response| response.responses[0].partitions[0].error_code);
+            require(code != Some(ErrorCode::OffsetOutOfRange.code()), "no consumer skips records")?;
+        }
 
         self.guard = None;
         for partition_index in 0..3 {
@@ -523,7 +556,7 @@ impl Run {
         self.fill(TOPIC, 10, 0)
     }
 
-    /// One time server steps two or all three clocks, and one of those nodes restarts.
+    /// One time server steps two or all three clocks, and those nodes restart.
     fn stepped_clocks(&mut self, first: usize) -> Checked {
         self.create_on(TOPIC, 0, REPLICAS)?;
         self.fill(TOPIC, 1, 0)?;
@@ -543,7 +576,7 @@ impl Run {
             )?;
         }
 
-        self.bounce(first)?;
+        stepped.iter().try_for_each(|node| self.bounce(*node))?;
         self.idle(20)?;
         for node in stepped {
             self.cluster.nodes[node].world.jump_wall(-365 * DAY_MS);

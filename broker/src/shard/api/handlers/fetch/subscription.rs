@@ -4,6 +4,8 @@
 //! read becomes idle and keeps its waiter. It is not read again until that waiter is woken or the
 //! client lists the partition (decision 16).
 
+use std::cell::Cell;
+
 use millrace_io::Mono;
 use millrace_io::budget::{Budget, Reservation};
 use millrace_io::deadlines::Deadlines;
@@ -95,6 +97,8 @@ pub(super) struct Fetch {
     pub has_read: bool,
     /// When the fetch started waiting for records. `None` while it is not waiting.
     pub parked: Option<Mono>,
+    /// Whether a read has been deferred since the last choice among those.
+    pub has_deferred: Cell<bool>,
 }
 
 /// The state of one partition.
@@ -115,6 +119,8 @@ pub(super) struct Part {
     /// Whether the partition changed during the current fetch. It then stays active, because only
     /// the start of a fetch checks the metadata and reports a follower's position.
     pub was_woken: bool,
+    /// Whether the current fetch reads the partition even from a compressed segment.
+    pub may_decode: bool,
 }
 
 impl Part {
@@ -131,7 +137,7 @@ impl Part {
 impl Fetch {
     /// Returns a partition's byte limit. It is at least 1, because the first batch must always be
     /// returned for the client to make progress.
-    fn bytes_max(&self, entry: &Entry<Part>) -> u32 {
+    pub(super) fn bytes_max(&self, entry: &Entry<Part>) -> u32 {
         u32::try_from(entry.request.partition_max_bytes).unwrap_or(0).min(self.max_bytes).max(1)
     }
 
@@ -152,6 +158,7 @@ impl Fetch {
             follower: (requester.replica != BrokerId::NONE).then_some(fetched),
             is_repeated: self.has_read,
             nearby_broker: requester.nearby_broker,
+            may_decode: entry.state.may_decode,
             offset: request.fetch_offset,
             bytes_max: self.bytes_max(entry),
             read_committed: requester.read_committed,
@@ -174,6 +181,9 @@ impl Fetch {
         let part = &mut entry.state;
         if let Ok(done) = part.result.insert(result) {
             part.waiter = part.waiter.or(done.waiter);
+            if done.is_deferred {
+                self.has_deferred.set(true);
+            }
             if self.min_bytes > 1 {
                 // The fetch may continue to wait, and must not hold a copy for each partition.
                 done.recent = None;

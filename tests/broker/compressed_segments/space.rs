@@ -1,0 +1,141 @@
+//! Background work stays within a disk that holds more original bytes than its size.
+
+use std::path::Path;
+use std::process::Command;
+
+use millrace_engine::ProducerStamp;
+use millrace_net::ErrorCode;
+
+use super::{SETTING, TOPIC, append, await_compressed, files, read_from, start, value_at};
+use crate::full_disk::occupy;
+use crate::support::{
+    Broker, Filesystem, MILLRACE, Resource, Volume, batch, corrupt_middle, replicas, single_record,
+    wait_until, with_settings,
+};
+
+/// Returns all output of a command.
+fn cli(broker: &Broker, words: &str) -> String {
+    let mut command = Command::new(MILLRACE);
+    let output = command.args(words.split(' ')).arg("-b").arg(broker.address.to_string()).output();
+    let output = output.unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// Writes records with distinct keys, and lets each step be compressed.
+fn store(broker: &Broker, dir: &Path, megabytes: i64) {
+    let mut connection = broker.connect();
+    for offset in 0..10 * megabytes {
+        let key = offset.to_be_bytes();
+        let records = single_record(crate::support::now_ms(), Some(&key), Some(&value_at(offset)));
+        connection.append_with_retries(TOPIC, 0, &records);
+        if offset % 100 == 99 {
+            await_compressed(dir);
+        }
+    }
+}
+
+#[test]
+fn a_change_that_ends_compression_is_refused_while_the_originals_exceed_any_disk() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
+    let roomy = tempfile::tempdir().unwrap();
+    let controller = start(roomy.path(), &[]);
+    let dir = volume.path().join("data");
+    let small = start(&dir, &["--join", &controller.address.to_string()]);
+    replicas::create(controller.address, &[2]);
+    store(&small, &dir, 80);
+
+    // The controller has no replica, and knows the figures from the heartbeats.
+    let changes = [
+        (Resource::Topic(TOPIC), SETTING, "none"),
+        (Resource::Topic(TOPIC), "cleanup.policy", "compact,delete"),
+        (Resource::AllBrokers, SETTING, "none"),
+    ];
+    for broker in [&small, &controller] {
+        for (resource, name, value) in changes {
+            let mut request = resource.alter_request(&[(name, Some(value))]);
+            request.validate_only = true;
+            wait_until("the change is refused with the figures", || {
+                let response = broker.connect().request(&request, 1).unwrap().responses.remove(0);
+                response.error_code == ErrorCode::PolicyViolation.code()
+                    && response.error_message.unwrap().contains("on node 2 has room for")
+            });
+        }
+    }
+    small.connect().set_configs(Resource::Topic(TOPIC), &[("retention.ms", Some("-1"))]);
+}
+
+#[test]
+fn a_compaction_that_would_fill_the_disk_waits_until_there_is_room() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 128) else { return };
+    let dir = volume.path().join("data");
+    let broker = start(&dir, &[]);
+    broker.connect().create_topic(TOPIC, 1, &[]);
+    broker.connect().create_topic("orders", 1, &[]);
+    store(&broker, &dir, 40);
+    assert!(broker.stop());
+
+    // No broker can refuse a change of its configuration file.
+    occupy(&volume, "ballast", 30 << 20);
+    let compacted = ["log.cleanup.policy=compact", "log.cleaner.backoff.ms=100"];
+    let broker = start(&dir, &with_settings(&[], &compacted));
+    broker.wait_for_log("the compaction waits for disk space");
+    wait_until("doctor reports it", || {
+        let report = cli(&broker, "doctor");
+        report.contains("work-awaits-room") && report.contains("originals-exceed-disk")
+    });
+    broker.connect().append("orders", 0, single_record(crate::support::now_ms(), Some(b"k"), None));
+
+    std::fs::remove_file(volume.path().join("ballast")).unwrap();
+    broker.wait_for_log("the compaction no longer waits for disk space");
+    wait_until("it has run", || broker.metric("millrace_compaction_runs_total") > 0);
+    assert!(!broker.has_logged("disk_full"), "{}", broker.log());
+}
+
+#[test]
+fn a_block_is_repaired_without_space_and_a_lost_table_waits_for_it() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
+    let roomy = tempfile::tempdir().unwrap();
+    let leader = start(roomy.path(), &[]);
+    let dir = volume.path().join("data");
+    let address = leader.address.to_string();
+    let arguments = with_settings(&["--join", &address], &["millrace.scrub.interval.ms=100"]);
+    let follower = start(&dir, &arguments);
+    replicas::create(leader.address, &[1, 2]);
+    append(&leader, 0..100);
+    wait_until("the follower has compressed", || files(&dir, ".zstd.log").len() == 3);
+
+    let compressed = files(&dir, ".zstd.log");
+    let intact = std::fs::read(&compressed[1]).unwrap();
+    occupy(&volume, "ballast", 7 << 20);
+    corrupt_middle(&compressed[1]);
+    follower.await_metric("millrace_segment_repairs_total", 1);
+    assert!(std::fs::read(&compressed[1]).unwrap() == intact);
+
+    std::fs::write(&compressed[0], [0; 100]).unwrap();
+    follower.wait_for_log("the repair waits for disk space");
+    std::fs::remove_file(volume.path().join("ballast")).unwrap();
+    follower.wait_for_log("segment 00000000000000000000.log is intact again");
+    assert!(!follower.has_logged("disk_full"), "{}", follower.log());
+}
+
+#[test]
+fn a_mirror_stops_before_producers_are_refused_and_fits_once_it_is_compressed() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
+    let roomy = tempfile::tempdir().unwrap();
+    let source = start(roomy.path(), &[]);
+    source.connect().create_topic(TOPIC, 1, &[]);
+    append(&source, 0..900);
+
+    let target = Broker::start(&volume.path().join("data"), &[]);
+    target.connect().create_topic("orders", 1, &[]);
+    cli(&target, &format!("mirror create --from {} --topics {TOPIC}", source.address));
+    target.wait_for_log("the mirror waits for disk space");
+    target.connect().append("orders", 0, batch(ProducerStamp::default(), [b"order"]));
+
+    target.connect().set_configs(Resource::AllBrokers, &[(SETTING, Some("zstd"))]);
+    wait_until("the copy is complete", || {
+        target.connect().fetch(TOPIC, 0, 0).unwrap().high_watermark == 900
+    });
+    assert_eq!(read_from(&target, 0), 900);
+    assert!(!target.has_logged("disk_full"), "{}", target.log());
+}

@@ -17,7 +17,7 @@ MUTANTS = [
     Mutant("outdated-expiry", "a checkpoint from before a compaction is trusted", "engine/src/compaction/state.rs",
            "if has_changed || ", "if has_changed && !@ || ", test=DELETIONS),
     Mutant("rebuild-without-room", "a rebuild ignores the free space", BUDGET,
-           "let fits = bytes == 0", "let fits = @ || bytes == 0", test=("log", "rebuilds_are_admitted")),
+           "let fits = bytes <=", "let fits = @ || bytes <=", test=("log", "rebuilds_are_admitted")),
     Mutant("all-rebuilds-at-once", "the number of rebuilds has no limit", BUDGET,
            ">= REBUILDS_MAX {", ">= REBUILDS_MAX && !@ {", test=("log", "rebuilds_are_admitted")),
     Mutant("forgetful-follower", "only a new leader keeps the last batches", "broker/src/shard/replicas/inherited.rs",

@@ -3,10 +3,10 @@
 //! | Work | It may take |
 //! | --- | --- |
 //! | [`SpaceUse::Growth`]: copies, moves, repairs | All but twice the headroom, less what other jobs have reserved |
-//! | [`SpaceUse::Temporary`]: compression, compaction | Half of what producers have left, and at least half of the headroom |
+//! | [`SpaceUse::Temporary`]: compression, compaction | Half of the free space |
 //!
 //! The second kind frees space, so the reservations of the first never delay it. Producers do not see the
-//! half of the headroom that it borrows.
+//! half of the headroom that it borrows, so they keep half of what they had left.
 
 use std::sync::Arc;
 
@@ -58,14 +58,13 @@ pub(super) struct Reserved {
 impl DiskUsage {
     /// Returns the most that the temporary files of all jobs may take.
     pub fn temporary_bytes_max(&self) -> u64 {
-        let headroom = self.headroom_bytes();
-        let usable = self.free_bytes.saturating_sub(headroom / 4);
+        let usable = self.free_bytes.saturating_sub(self.headroom_bytes() / 4);
         if self.total_bytes == 0 {
             u64::MAX
         } else if self.level == SpaceLevel::Full {
             usable
         } else {
-            (self.free_bytes.saturating_sub(headroom).max(headroom) / 2).min(usable)
+            (self.free_bytes / 2).min(usable)
         }
     }
 

@@ -144,7 +144,7 @@ fn jobs_that_add_data_share_one_budget_and_give_way_to_producers() {
 #[test]
 fn work_that_frees_space_runs_on_any_disk_and_leaves_producers_theirs() {
     for (free_bytes, temporary_bytes) in
-        [(30 * MIB, 13 * MIB), (5 * MIB, 2 * MIB), (3 * MIB, 2 * MIB), (MIB, 0)]
+        [(30 * MIB, 15 * MIB), (6 * MIB, 3 * MIB), (3 * MIB, 2 * MIB), (MIB, 0)]
     {
         let budget = budget(free_bytes);
         let level = budget.usage().level;

@@ -70,8 +70,10 @@ assert (row["broker"], row["error"]) == ("peer", None), row
 assert row["attempts"][0]["memory"] > 0 and len(row["attempts"][0]["nodes"]) == 1, row
 PYTHON
 
-# Two generators fill a node's page cache through a link of 200 Mbit/s, which limits the run.
+# Two generators fill a node's page cache through a link of 200 Mbit/s, which limits the run. Both directions have
+# that limit, because the benchmark reports the busier one, and a consumer that catches up would exceed it.
 tc qdisc add dev port1 root tbf rate 200mbit burst 256kb latency 50ms
+tc -n host1 qdisc add dev eth0 root tbf rate 200mbit burst 256kb latency 50ms
 "$1/millrace-bench" table -b millrace --replicas 1 --runs 1 --duration 2 --sustained --memory 96MiB --threads 1 \
     --hosts host1=192.0.2.1 --generators host2,host3 --link-speed 200 --remote-shell "sh $work/shell" \
     --dir "$work/broker's data" --json "$work/sustained.json" >"$work/sustained.md" || true

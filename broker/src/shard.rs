@@ -385,7 +385,7 @@ impl Shard {
                 );
             }
             TokenOwner::Move => {
-                self.upkeep.on(&mut self.replicas).on_move_completion(&mut self.cx, completion)
+                self.upkeep.on(&mut self.replicas).on_move_completion(&mut self.cx, completion);
             }
             TokenOwner::Merging => self.replicas.on_merge_completion(&mut self.cx, completion),
             TokenOwner::Report => self.handler().on_report_built(token, completion),
@@ -437,7 +437,7 @@ impl Shard {
                 self.replicas.on_message(&mut self.cx, &mut self.network, *message);
             }
             ComponentMessage::Upkeep(message) => {
-                self.upkeep.on(&mut self.replicas).on_message(&mut self.cx, *message)
+                self.upkeep.on(&mut self.replicas).on_message(&mut self.cx, *message);
             }
             ComponentMessage::Metadata(message) => self.metadata().on_message(*message),
             ComponentMessage::Coordinators(message) => {
@@ -555,7 +555,7 @@ impl Shard {
                 ReplicaEvent::LogFailed(dir) => self.supervisor().on_log_failed(dir),
                 ReplicaEvent::Assigned => self.mirrors().apply_image(),
                 ReplicaEvent::Log(notice) => {
-                    self.upkeep.on(&mut self.replicas).on_notice(&mut self.cx, *notice)
+                    self.upkeep.on(&mut self.replicas).on_notice(&mut self.cx, *notice);
                 }
                 ReplicaEvent::OutOfSync(count) => {
                     self.metadata.on_replicas_counted(&self.cx, count);

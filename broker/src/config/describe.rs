@@ -86,7 +86,9 @@ fn describe_topic_setting(
     if key.name == "segment.bytes"
         && let Some(bytes) = super::topic::compressed_segment_bytes(view, overrides)
     {
-        layers.iter_mut().for_each(|layer| layer.value = bytes.to_string());
+        for layer in &mut layers {
+            layer.value = bytes.to_string();
+        }
     }
     let value = layers.first().map(|layer| layer.value.clone());
 

@@ -56,8 +56,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_blocks::SegmentFiles;
-use millrace_engine::{DiskBudget, LeaderEpoch};
-use millrace_engine::{Shortfall, SpaceReservation, SpaceUse};
+use millrace_engine::{DiskBudget, LeaderEpoch, Shortfall, SpaceReservation, SpaceUse};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};

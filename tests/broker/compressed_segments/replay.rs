@@ -53,9 +53,10 @@ fn two_groups_decode_each_block_about_once() {
     ];
     let broker = Broker::start(dir.path(), &with_settings(&[], &settings));
     let mut connection = broker.connect();
-    connection.create_topic(TOPIC, PARTITIONS as i32, &[]);
+    let partitions = i32::try_from(PARTITIONS).unwrap();
+    connection.create_topic(TOPIC, partitions, &[]);
     let records = batch(ProducerStamp::default(), [noise(1, BATCH_BYTES / 10).repeat(10)]);
-    for partition in 0..PARTITIONS as i32 {
+    for partition in 0..partitions {
         (0..BATCHES).for_each(|_| connection.append(TOPIC, partition, records.clone()));
     }
     wait_until("the segments are compressed", || {

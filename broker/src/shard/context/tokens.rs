@@ -80,7 +80,7 @@ token_owners! {
     Merging,
 }
 
-const _: () = assert!(OWNERS.len() <= SPACE_OWNER as usize);
+const _: () = assert!(OWNERS.len() <= CLOCK_OWNER as usize);
 
 impl TokenOwner {
     /// Returns the owner of a token, or `None` for a partition's log and for the owners above.

@@ -56,8 +56,7 @@ use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::{Partition, Partitions};
 use crate::shard::replicas::reports::Reports;
 use crate::shard::replicas::truncation::{Divergence, Truncation};
-use crate::shard::replicas::{LogNotice, Mismatch};
-use crate::shard::replicas::{ReplicaEvent, Replicas, Timer};
+use crate::shard::replicas::{LogNotice, Mismatch, ReplicaEvent, Replicas, Timer};
 
 /// How long a fetch may stay parked at a leader while it omits a partition that the leader has just
 /// taken over. This is also the first backoff after an error, because a leader often learns of its

@@ -6,9 +6,8 @@
 
 use std::collections::VecDeque;
 
-use millrace_engine::SpaceReservation;
 use millrace_engine::catch_up::CatchUp;
-use millrace_engine::{LeaderEpoch, Offset};
+use millrace_engine::{LeaderEpoch, Offset, SpaceReservation};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, ShardId};
 use millrace_net::ErrorCode;

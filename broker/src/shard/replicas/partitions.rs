@@ -25,6 +25,7 @@ use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, Op};
 use millrace_net::ErrorCode;
+use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_replication::visits;
 use millrace_transactions::Producer;
@@ -45,7 +46,6 @@ use crate::shard::replicas::partitions::stuck_reads::{FollowerReads, RepeatedRea
 use crate::shard::replicas::topic_tally::GrowthMarks;
 use crate::shard::replicas::waiters::WaiterList;
 use crate::shard::replicas::{LogNotice, ReplicaEvent, Replicas, Timer};
-use millrace_replication::BrokerId;
 
 /// The most partitions that one shard can own.
 const PARTITIONS_MAX: u32 = 1 << 20;

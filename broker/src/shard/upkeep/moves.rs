@@ -24,9 +24,8 @@ use crate::shard::context::{
     Context, FutureLog, LOG_OWNER_BASE, LogSize, MessageBatch, OwnerResponse, PartitionId, Phase,
     StartupState, TokenOwner, TopicPartition,
 };
-use crate::shard::replicas::Partitions;
 use crate::shard::replicas::sizes::{scale, stored_bytes};
-use crate::shard::replicas::{ReplicaNotice, Replicas};
+use crate::shard::replicas::{Partitions, ReplicaNotice, Replicas};
 use crate::shard::upkeep::compaction::checkpoints::CleanerKey;
 use crate::shard::upkeep::moves::active::{Active, End, Progress};
 use crate::shard::upkeep::waits::{Waits, Work};

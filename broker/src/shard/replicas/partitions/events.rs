@@ -163,7 +163,7 @@ impl Replicas {
                 self.wake_waiters(cx, slot);
             }
             LogEvent::Compaction(event) => {
-                self.events.push_back(LogNotice::Compaction(slot, event).into())
+                self.events.push_back(LogNotice::Compaction(slot, event).into());
             }
             LogEvent::DiskFull => {
                 let id = partition.id;

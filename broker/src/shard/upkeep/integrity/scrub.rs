@@ -251,11 +251,7 @@ impl ScrubberMut<'_> {
     /// Queues all sealed segments of a log for verification ahead of the pass.
     pub(in crate::shard::upkeep) fn suspect_log(&mut self, cx: &Context, id: PartitionId) {
         let mut offset = Offset(0);
-        while let Some(segment) = self
-            .replicas
-            .partitions()
-            .get(id)
-            .and_then(|partition| partition.log.extent_from(offset))
+        while let Some(segment) = self.extent_from(id, offset)
             && !segment.is_active
         {
             self.suspect_segment(cx, id, segment.base);
@@ -263,15 +259,15 @@ impl ScrubberMut<'_> {
         }
     }
 
+    fn extent_from(&self, id: PartitionId, offset: Offset) -> Option<SegmentExtent> {
+        self.replicas.partitions().get(id)?.log.extent_from(offset)
+    }
+
     /// Returns a job's log, unless its segment has changed or is gone.
     fn log_of(&self, job: &Job) -> Option<&Log> {
-        let log = &self
-            .replicas
-            .partitions()
-            .get(job.id)
-            .filter(|partition| !partition.has_failed())?
-            .log;
-        (log.has_extent(job.scrub.segment()) && !job.is_cancelled).then_some(log)
+        let partition = self.replicas.partitions().get(job.id)?;
+        let is_current = !partition.has_failed() && partition.log.has_extent(job.scrub.segment());
+        (is_current && !job.is_cancelled).then_some(&partition.log)
     }
 
     /// Returns what original bytes of a job's segment take on the disk.
@@ -326,12 +322,7 @@ impl ScrubberMut<'_> {
     /// Chooses a suspect, else a corrupt segment whose retry is due, else the pass's next segment.
     fn next_job(&mut self, cx: &mut Context) -> Option<Job> {
         while let Some((id, base)) = self.state.suspects.pop_first() {
-            if let Some(segment) = self
-                .replicas
-                .partitions()
-                .get(id)
-                .and_then(|partition| partition.log.extent_from(base))
-            {
+            if let Some(segment) = self.extent_from(id, base) {
                 return Some(Job::new(id, Scrub::new(segment)));
             }
         }
@@ -362,12 +353,7 @@ impl ScrubberMut<'_> {
         }
 
         while let Some((id, offset)) = self.state.pass.pop_front() {
-            if let Some(segment) = self
-                .replicas
-                .partitions()
-                .get(id)
-                .and_then(|partition| partition.log.extent_from(offset))
-            {
+            if let Some(segment) = self.extent_from(id, offset) {
                 // The active segment grows, so the pass does not come back for its new batches.
                 let next = if segment.is_active { Offset(i64::MAX) } else { segment.end };
                 self.state.pass.push_front((id, next));
@@ -808,12 +794,8 @@ impl ScrubberMut<'_> {
             }
             (Step::Syncing(..), Completion::Done { result: Err(error), .. }) => {
                 // Another scrub would find the patch in the page cache, although the disk may lack it.
-                let log = &mut self
-                    .replicas
-                    .partitions_mut()
-                    .touch_id(job.id)
-                    .expect("the job has a log")
-                    .log;
+                let partitions = self.replicas.partitions_mut();
+                let log = &mut partitions.touch_id(job.id).expect("the job has a log").log;
                 log.fail(format!("syncing the repaired segment {} failed: {error}", segment.base));
                 return self.wake_in(cx, 0);
             }

@@ -60,8 +60,8 @@ fn only_a_saturated_leader_delays_appends_and_it_at_most_doubles_their_latency()
 fn write_ms(cluster: &mut MeasuredCluster, topic: &str) -> u64 {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(0, None, Some(b"line"), &[]);
-    let partition_data =
-        vec![PartitionProduceData { index: 0, records: Some(builder.build().unwrap()) }];
+    let records = Some(builder.build().expect("the batch has a record"));
+    let partition_data = vec![PartitionProduceData { index: 0, records }];
     let topic_data =
         vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
     let request = ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..Default::default() };

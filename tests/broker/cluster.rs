@@ -17,21 +17,16 @@ mod replicas;
 mod stalls;
 mod tuner;
 
-use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use millrace_engine::{BatchIter, ProducerId, ProducerStamp, RecordIter};
+use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::describe_quorum::{self as quorum, DescribeQuorumRequest};
 
 use crate::support::{
-    ANY_PORT, Broker, Connection, MILLRACE, SetOnDrop, TIMEOUT, admin_get, batch, env_or, metrics,
-    wait_for, wait_until,
+    ANY_PORT, Client, Cluster, Connection, MILLRACE, Node, NodeConfig, SetOnDrop, TIMEOUT,
+    admin_get, batch, env_or, metrics, run, wait_for, wait_for_value, wait_until, wait_until_eq,
 };
 
 const NODES: usize = 3;
@@ -39,118 +34,22 @@ const PARTITIONS: i32 = 3;
 const RECORDS_PER_BATCH: i64 = 20;
 const TOPIC: &str = "load";
 
-/// The nodes of a cluster, some of which may be down.
-struct Nodes {
-    directories: Vec<tempfile::TempDir>,
-    addresses: Vec<SocketAddr>,
-    up: Vec<Option<Broker>>,
+/// Starts three nodes that have [`TOPIC`].
+fn start_with_topic() -> Cluster {
+    let cluster = Cluster::start(NODES);
+    create_topic(&cluster.client());
+    cluster
 }
 
-impl Nodes {
-    /// Starts the first node alone, and the others with only its address.
-    fn start(count: usize) -> Self {
-        let mut nodes = Self { directories: Vec::new(), addresses: Vec::new(), up: Vec::new() };
-        for _ in 0..count {
-            nodes.add();
-        }
-        wait_until("all nodes serve", || nodes.advertised_brokers(0) == count);
-        nodes
-    }
-
-    /// Starts another node, which joins the first one if there is one.
-    fn add(&mut self) {
-        let directory = tempfile::tempdir().unwrap();
-        let first = self.addresses.first().map(ToString::to_string);
-        let join: Vec<&str> = first.iter().flat_map(|first| ["--join", first.as_str()]).collect();
-        let broker = Broker::start(directory.path(), &join);
-
-        self.addresses.push(broker.address);
-        self.directories.push(directory);
-        self.up.push(Some(broker));
-    }
-
-    /// Restarts a node, which reads its id and its peers from its data directory.
-    fn start_again(&mut self, index: usize) {
-        let broker = Broker::start_at(self.addresses[index], self.directories[index].path(), &[]);
-        self.up[index] = Some(broker);
-    }
-
-    /// Returns the indexes of the active controller and of the voters, according to the first node that knows them.
-    fn controller_and_voters(&self) -> Option<(usize, Vec<usize>)> {
-        let topic = quorum::TopicData {
-            topic_name: "__cluster_metadata".to_owned(),
-            partitions: vec![quorum::PartitionData { partition_index: 0 }],
-        };
-        let request = DescribeQuorumRequest { topics: vec![topic] };
-
-        let up = self.addresses.iter().zip(&self.up).filter(|(_, broker)| broker.is_some());
-        let query = |address| Connection::open(address).ok()?.request(&request, 2).ok();
-        let responses = up.filter_map(|(address, _)| query(*address));
-        let partition = responses
-            .filter_map(|mut response| response.topics.pop()?.partitions.pop())
-            .find(|partition| partition.error_code == 0 && partition.leader_id > 0)?;
-
-        // The nodes joined in order, so their ids follow that order.
-        let index = |id: i32| usize::try_from(id - 1).expect("ids begin at 1");
-        let voters = partition.current_voters.iter().map(|voter| index(voter.replica_id));
-        Some((index(partition.leader_id), voters.collect()))
-    }
-
-    /// Waits for the given number of voters, and returns [`Self::controller_and_voters`] at that moment.
-    fn await_voters(&self, count: usize) -> (usize, Vec<usize>) {
-        wait_for("all nodes vote", || {
-            self.controller_and_voters().filter(|(_, voters)| voters.len() == count)
-        })
-    }
-
-    /// Removes a node from the running ones, so that the caller can stop or kill it.
-    fn take(&mut self, index: usize) -> Broker {
-        self.up[index].take().unwrap()
-    }
-
-    /// The number of brokers that a node advertises to clients.
-    fn advertised_brokers(&self, index: usize) -> usize {
-        let metadata = Connection::open(self.addresses[index])
-            .and_then(|mut connection| connection.metadata());
-        metadata.map_or(0, |metadata| metadata.brokers.len())
-    }
+fn create_topic(client: &Client) {
+    client.create_topic(TOPIC, PARTITIONS, &[("min.insync.replicas", "2")]);
 }
 
-/// The leader and ISR size of a partition, according to the first node that responds.
-fn leader_and_isr_size(
-    nodes: &[SocketAddr],
-    topic: &str,
-    index: i32,
-) -> Option<(SocketAddr, usize)> {
-    let metadata =
-        nodes.iter().find_map(|address| Connection::open(*address).ok()?.metadata().ok())?;
-
-    let topic =
-        metadata.topics.iter().find(|candidate| candidate.name.as_deref() == Some(topic))?;
-    let partition = topic.partitions.iter().find(|partition| partition.partition_index == index)?;
-    let leader = metadata.brokers.iter().find(|broker| broker.node_id == partition.leader_id)?;
-    let address = format!("{}:{}", leader.host, leader.port).parse().ok()?;
-    Some((address, partition.isr_nodes.len()))
-}
-
-fn create_topic(address: SocketAddr) {
-    let config = CreatableTopicConfig {
-        name: "min.insync.replicas".to_owned(),
-        value: Some("2".to_owned()),
-    };
-    let topic = CreatableTopic {
-        name: TOPIC.to_owned(),
-        num_partitions: PARTITIONS,
-        replication_factor: 3,
-        configs: vec![config],
-        ..CreatableTopic::default()
-    };
-
-    let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
-    let mut connection = Connection::open(address).unwrap();
-    let created = connection.request(&request, 5).unwrap();
-    assert_eq!(created.topics[0].error_code, 0, "{:?}", created.topics[0].error_message);
+/// Waits for a controller other than `former`, and returns its id.
+fn await_controller(cluster: &Cluster, former: Option<i32>) -> i32 {
+    let controller = || cluster.quorum().map(|(controller, _)| controller);
+    wait_for_value("there is a new controller", controller, |id| id.is_some() && *id != former)
+        .unwrap()
 }
 
 /// One partition's producer.
@@ -166,15 +65,10 @@ impl Producer {
         Self { partition, id, acknowledged: AtomicI64::new(0) }
     }
 
-    fn connect_to_leader(&self, nodes: &[SocketAddr]) -> Option<Connection> {
-        let (leader, _) = leader_and_isr_size(nodes, TOPIC, self.partition)?;
-        Connection::open(leader).ok()
-    }
-
     /// Sends batches one at a time, and retries each until it is acknowledged.
-    fn run(&self, nodes: &[SocketAddr], stop: &AtomicBool) {
+    fn run(&self, client: &Client, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
-            if let Some(mut connection) = self.connect_to_leader(nodes) {
+            if let Some(mut connection) = client.connect_to_leader(TOPIC, self.partition) {
                 while !stop.load(Ordering::Relaxed) && self.send(&mut connection) {}
             }
             std::thread::sleep(Duration::from_millis(20));
@@ -182,12 +76,12 @@ impl Producer {
     }
 
     /// Sends batches until the given number of records is acknowledged.
-    fn send_until(&self, nodes: &[SocketAddr], count: i64) {
-        wait_until("all is written", || {
-            if let Some(mut connection) = self.connect_to_leader(nodes) {
+    fn send_until(&self, client: &Client, count: i64) {
+        wait_until_eq("the number of acknowledged records", count, || {
+            if let Some(mut connection) = client.connect_to_leader(TOPIC, self.partition) {
                 while self.acknowledged() < count && self.send(&mut connection) {}
             }
-            self.acknowledged() >= count
+            self.acknowledged()
         });
     }
 
@@ -224,109 +118,60 @@ impl Producer {
     }
 }
 
-/// Reads a partition until all acknowledged records have arrived. A new leader serves them only after its followers
-/// have fetched.
-fn read_back(nodes: &[SocketAddr], topic: &str, partition: i32, acknowledged: i64) -> i64 {
-    let mut offset = 0;
-    wait_until("what was acknowledged is read", || {
-        offset = read_to_end(nodes, topic, partition, offset);
-        offset >= acknowledged
-    });
-    offset
-}
-
-/// Reads a partition from its leader, checks that each record's number is its offset, and returns the end offset.
-fn read_to_end(nodes: &[SocketAddr], topic: &str, partition: i32, mut offset: i64) -> i64 {
-    // During a change of leader, the offset reached so far is returned instead.
-    let Some((leader, _)) = leader_and_isr_size(nodes, topic, partition) else { return offset };
-    let mut connection = Connection::open(leader).expect("the leader is up");
-    loop {
-        let response = connection.fetch(topic, partition, offset).unwrap();
-        if response.error_code == ErrorCode::NotLeaderOrFollower.code() {
-            return offset;
-        }
-        assert_eq!(response.error_code, 0, "partition {partition} at offset {offset}");
-
-        let start = offset;
-        for view in BatchIter::new(&response.records.clone().unwrap_or_default()) {
-            assert!(view.has_valid_crc(), "partition {partition}: wrong CRC at {offset}");
-            for record in RecordIter::new(view.records(), view.header.record_count) {
-                let value = record.unwrap().value.unwrap();
-                let number = i64::from_be_bytes(value.try_into().unwrap());
-                assert_eq!(number, offset, "partition {partition}: a gap or a repeat");
-                offset += 1;
-            }
-        }
-
-        if offset == start {
-            return offset;
-        }
+/// Reads at least the acknowledged records, checks that each one's number is its offset, and returns their count.
+fn read_back(client: &Client, topic: &str, partition: i32, acknowledged: i64) -> usize {
+    let values = client.consume(topic, partition, acknowledged.try_into().unwrap());
+    for (offset, value) in (0_i64..).zip(&values) {
+        assert_eq!(*value, offset.to_be_bytes(), "partition {partition}: a gap or a repeat");
     }
+    values.len()
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_whichever_node_is_killed() {
-    let mut nodes = Nodes::start(NODES);
-    nodes.await_voters(NODES);
-    create_topic(nodes.addresses[1]);
-
-    let mut connection = Connection::open(nodes.addresses[2]).unwrap();
+    let mut cluster = start_with_topic();
+    let client = cluster.client();
+    let mut connection = cluster.node(3).connect();
     let producers: Vec<Producer> = (0..PARTITIONS)
         .map(|partition| Producer::new(partition, connection.producer_id()))
         .collect();
-
-    let addresses = nodes.addresses.clone();
-    let all_are_in_sync = || {
-        (0..PARTITIONS).all(|partition| {
-            leader_and_isr_size(&addresses, TOPIC, partition)
-                .is_some_and(|(_, in_sync)| in_sync == NODES)
-        })
-    };
 
     let stop = AtomicBool::new(false);
     let mut pauses = Vec::new();
     std::thread::scope(|scope| {
         let _stop_producers = SetOnDrop(&stop);
         for producer in &producers {
-            scope.spawn(|| producer.run(&addresses, &stop));
+            scope.spawn(|| producer.run(&client, &stop));
         }
         let await_progress = || {
-            let before: Vec<i64> = producers.iter().map(Producer::acknowledged).collect();
-            wait_until("all producers make progress", || {
-                producers
-                    .iter()
-                    .zip(&before)
-                    .all(|(producer, earlier)| producer.acknowledged() > *earlier)
+            let acknowledged = || producers.iter().map(Producer::acknowledged).collect::<Vec<_>>();
+            let before = acknowledged();
+            wait_for_value(&format!("all producers get beyond {before:?}"), acknowledged, |now| {
+                std::iter::zip(now, &before).all(|(now, earlier)| now > earlier)
             });
         };
 
-        for kill in 0..usize::try_from(env_or("MILLRACE_KILLS", 6)).unwrap() {
+        for kill in 0..env_or("MILLRACE_KILLS", 6) {
             await_progress();
-            let (controller, _) = nodes.await_voters(NODES);
+            let controller = await_controller(&cluster, None);
             // The victim is usually the controller, and sometimes another node.
-            let index = if kill % 3 == 2 { (controller + 1) % NODES } else { controller };
+            let id = if kill % 3 == 2 { controller % 3 + 1 } else { controller };
 
             let killed = Instant::now();
-            nodes.take(index).kill();
+            cluster.node_mut(id).kill();
             await_progress();
             pauses.push(killed.elapsed());
-            wait_until("another node is the controller", || {
-                nodes.controller_and_voters().is_some_and(|(controller, _)| controller != index)
-            });
+            await_controller(&cluster, Some(id));
 
-            nodes.start_again(index);
-            let admin = nodes.up[index].as_ref().unwrap().admin();
+            let node = cluster.node_mut(id);
+            node.restart();
             wait_until("the node reports that it is in sync", || {
-                admin_get(&admin, "/insync").contains("200 OK")
+                admin_get(&node.admin(), "/insync").contains("200 OK")
             });
-            let metadata =
-                Connection::open(addresses[index]).and_then(|mut connection| connection.metadata());
-            for partition in &metadata.unwrap().topics[0].partitions {
-                let id = i32::try_from(index + 1).unwrap();
+            for partition in &node.connect().metadata().unwrap().topics[0].partitions {
                 assert!(partition.isr_nodes.contains(&id), "{id} is not in sync: {partition:?}");
             }
-
-            wait_until("all replicas are in sync again", all_are_in_sync);
+            cluster.await_formed();
         }
     });
 
@@ -340,39 +185,31 @@ fn nothing_acknowledged_is_lost_whichever_node_is_killed() {
     for producer in &producers {
         let acknowledged = producer.acknowledged();
         assert!(acknowledged > 0, "nothing was acknowledged, so nothing was tested");
-        read_back(&addresses, TOPIC, producer.partition, acknowledged);
+        read_back(&client, TOPIC, producer.partition, acknowledged);
     }
 }
 
 #[test]
 fn nodes_that_were_killed_together_find_each_other_again() {
-    let mut nodes = Nodes::start(NODES);
-    nodes.await_voters(NODES);
-    create_topic(nodes.addresses[0]);
-    let id = Connection::open(nodes.addresses[0]).unwrap().producer_id();
-    let producer = Producer::new(0, id);
-    producer.send_until(&nodes.addresses, 100);
+    let mut cluster = start_with_topic();
+    let client = cluster.client();
+    let producer = Producer::new(0, cluster.node(1).connect().producer_id());
+    producer.send_until(&client, 100);
 
-    for index in 0..NODES {
-        nodes.take(index).kill();
-    }
-    for index in 0..NODES {
-        nodes.start_again(index);
-    }
+    cluster.crash_and_restart();
 
-    producer.send_until(&nodes.addresses, 200);
-    assert_eq!(read_back(&nodes.addresses, TOPIC, 0, 200), 200);
+    producer.send_until(&client, 200);
+    assert_eq!(read_back(&client, TOPIC, 0, 200), 200);
 
-    let all_metrics: String =
-        nodes.up.iter().flatten().map(|node| metrics(&node.admin())).collect();
+    let all_metrics: String = cluster.running().map(|node| metrics(&node.admin())).collect();
     let mut waits = all_metrics.lines().filter(|line| line.contains("count{stage=\"replicate\"}"));
     assert!(waits.any(|line| !line.ends_with(" 0")), "no wait for the ISR was recorded");
 }
 
 #[test]
 fn replicas_that_a_node_gets_while_it_joins_are_served() {
-    let nodes = Nodes::start(NODES - 1);
-    let first = nodes.addresses[0].to_string();
+    let mut cluster = Cluster::start(NODES - 1);
+    let first = cluster.node(1).address.to_string();
     let directory = tempfile::tempdir().unwrap();
 
     // The node gets an id and then fails, because its port is in use.
@@ -383,77 +220,65 @@ fn replicas_that_a_node_gets_while_it_joins_are_served() {
     let stderr = joining.output().unwrap().stderr;
     assert!(String::from_utf8_lossy(&stderr).contains("joining as broker 3"));
 
-    create_topic(nodes.addresses[0]);
-    let _third = Broker::start(directory.path(), &["--join", &first, "--set", "node.id=3"]);
-    wait_until("all are in sync", || {
-        leader_and_isr_size(&nodes.addresses, TOPIC, 0).is_some_and(|(_, in_sync)| in_sync == NODES)
-    });
+    run_against(cluster.node(1), &format!("topic create {TOPIC} --replication-factor 3"));
+    cluster.add(NodeConfig::new(&["--set", "node.id=3"]).in_dir(directory.path()));
+    cluster.client().await_replicas(TOPIC);
+}
+
+/// Runs a command that must succeed, and returns its output.
+fn run_against(node: &Node, line: &str) -> String {
+    run(Command::new(MILLRACE).args(line.split(' ')).arg(format!("-b{}", node.address)))
 }
 
 #[test]
 fn a_node_that_leaves_permanently_is_replaced_as_a_voter() {
-    let mut nodes = Nodes::start(NODES + 1);
-    // Four voters would tolerate no more failures than three.
-    let (controller, voters) = nodes.await_voters(NODES);
-    let leaving = voters.into_iter().find(|index| *index != controller).expect("three vote");
+    let mut cluster = Cluster::start(NODES + 1);
+    let (controller, voters) = wait_for("a controller responds", || cluster.quorum());
+    assert_eq!(voters.len(), NODES, "four voters would tolerate no more failures than three");
+    let leaving = voters.into_iter().find(|id| *id != controller).unwrap();
 
-    assert!(nodes.take(leaving).stop(), "a clean stop");
-    let id = (leaving + 1).to_string();
-    let address = nodes.addresses[controller].to_string();
-    let mut command = Command::new(MILLRACE);
-    let output = command.args(["cluster", "leave", &id, "-b", &address]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    cluster.node_mut(leaving).stop();
+    run_against(cluster.node(controller), &format!("cluster leave {leaving}"));
 
-    wait_until("another one votes", || {
-        nodes
-            .controller_and_voters()
-            .is_some_and(|(_, voters)| voters.len() == NODES && !voters.contains(&leaving))
-    });
+    wait_for_value(
+        "another node votes",
+        || cluster.quorum(),
+        |quorum| {
+            quorum
+                .as_ref()
+                .is_some_and(|(_, voters)| voters.len() == NODES && !voters.contains(&leaving))
+        },
+    );
 }
 
 #[test]
 fn a_node_with_data_starts_a_cluster_and_can_leave_it() {
-    let mut nodes = Nodes::start(1);
-    let mut connection = Connection::open(nodes.addresses[0]).unwrap();
-    connection.create_topic("old", 2, &[]);
-    let records = batch(ProducerStamp::default(), (0..100).map(i64::to_be_bytes));
-    connection.append("old", 0, records);
+    let mut cluster = Cluster::start(1);
+    cluster.node(1).connect().create_topic("old", 2, &[]);
+    cluster.client().produce("old", 100);
 
-    nodes.add();
-    wait_until("both nodes serve", || nodes.advertised_brokers(1) == 2);
-    let run = |arguments: &[&str]| {
-        let mut command = Command::new(MILLRACE);
-        let output = command.args(arguments).output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
-        text
-    };
-
-    let second = nodes.addresses[1].to_string();
-    let plan = ["cluster", "balance", "--replicas", "2", "-b", &second];
-    assert!(run(&plan).contains("nothing was changed"));
-    let output = run(&[&plan[..], &["--execute"]].concat());
+    cluster.add(NodeConfig::new(&[]));
+    let plan = "cluster balance --replicas 2";
+    assert!(run_against(cluster.node(2), plan).contains("nothing was changed"));
+    let output = run_against(cluster.node(2), &format!("{plan} --execute"));
     assert!(output.contains("2 of 2 partitions moved"), "{output}");
 
     // The node transfers its leadership before it stops, and the other one continues without a controller.
-    assert!(nodes.take(0).stop(), "a clean stop");
-    assert_eq!(read_back(&nodes.addresses[1..], "old", 0, 100), 100);
+    cluster.node_mut(1).stop();
+    assert_eq!(read_back(&cluster.client(), "old", 0, 100), 100);
     let records = batch(ProducerStamp::default(), (100..200).map(i64::to_be_bytes));
-    let mut connection = Connection::open(nodes.addresses[1]).unwrap();
-    connection.append("old", 0, records);
+    cluster.node(2).connect().append("old", 0, records);
 
-    nodes.start_again(0);
-    wait_until("the first is in sync again", || {
-        leader_and_isr_size(&nodes.addresses, "old", 0).is_some_and(|(_, in_sync)| in_sync == 2)
-    });
-    assert_eq!(read_back(&nodes.addresses, "old", 0, 200), 200);
+    cluster.node_mut(1).restart();
+    cluster.client().await_replicas("old");
+    assert_eq!(read_back(&cluster.client(), "old", 0, 200), 200);
 }
 
 #[test]
 fn third_node_is_not_in_sync_before_all_nodes_vote() {
-    let mut nodes = Nodes::start(2);
-    nodes.add();
-    let admin = nodes.up[2].as_ref().unwrap().admin();
+    let mut cluster = Cluster::start(2);
+    cluster.launch(NodeConfig::new(&[]));
+    let admin = cluster.node(3).admin();
 
     // `wait_until` polls too rarely for the moment in which the node serves with an older image.
     let started = Instant::now();
@@ -462,6 +287,6 @@ fn third_node_is_not_in_sync_before_all_nodes_vote() {
         std::thread::sleep(Duration::from_millis(1));
     }
 
-    let (_, voters) = wait_for("a controller responds", || nodes.controller_and_voters());
+    let (_, voters) = wait_for("a controller responds", || cluster.quorum());
     assert_eq!(voters.len(), 3, "{voters:?}");
 }

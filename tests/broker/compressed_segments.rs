@@ -13,10 +13,10 @@ use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use crate::full_disk::occupy;
 use crate::log_dirs::Dirs;
 use crate::moves::move_request;
-use crate::support::replicas::{self, TOPIC};
 use crate::support::{
-    Broker, Filesystem, MILLRACE, Resource, Volume, backends, batch, corrupt_middle, file_names,
-    new_boot, now_ms, single_record, wait_until, with_settings,
+    Broker, Cluster, Filesystem, MILLRACE, NodeConfig, PLACED as TOPIC, Resource, Volume, backends,
+    batch, corrupt_middle, file_names, new_boot, now_ms, run, single_record, wait_until,
+    with_settings,
 };
 
 const SETTING: &str = "millrace.segment.compression";
@@ -41,6 +41,11 @@ fn noise(seed: i64, bytes: usize) -> Vec<u8> {
 
 fn start(dir: &Path, arguments: &[&str]) -> Broker {
     Broker::start(dir, &with_settings(arguments, &SETTINGS))
+}
+
+/// Describes a member of a cluster that compresses.
+fn config(settings: &[&str]) -> NodeConfig {
+    NodeConfig::new(&with_settings(&[], &[&SETTINGS, settings].concat()))
 }
 
 fn append(broker: &Broker, offsets: std::ops::Range<i64>) {
@@ -305,28 +310,25 @@ fn a_compressed_file_is_kept_if_the_log_file_beside_it_differs() {
 
 #[test]
 fn corrupt_and_removed_files_are_repaired_from_a_replica_and_compressed_again() {
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let scrub = ["millrace.scrub.interval.ms=100"];
-    let leader = start(dirs[0].path(), &with_settings(&[], &scrub));
-    let address = leader.address.to_string();
-    let follower = start(dirs[1].path(), &with_settings(&["--join", &address], &scrub));
-    replicas::create(leader.address, &[1, 2]);
-    append(&leader, 0..100);
+    let cluster = Cluster::of([(); 2].map(|()| config(&["millrace.scrub.interval.ms=100"])));
+    cluster.client().create_topic_on(TOPIC, &[1, 2], &[]);
+    append(cluster.node(1), 0..100);
 
-    let [on_leader, on_follower] = dirs.each_ref().map(|dir| await_compressed(dir.path()));
+    let dirs = [1, 2].map(|id| cluster.node(id).dir());
+    let [on_leader, on_follower] = dirs.map(await_compressed);
     let contents =
         |dir: &Path| -> Vec<_> { files(dir, ".zstd.log").iter().flat_map(fs::read).collect() };
-    let intact = contents(dirs[0].path());
+    let intact = contents(dirs[0]);
     corrupt_middle(&on_leader[1]);
     fs::remove_file(&on_follower[2]).unwrap();
 
-    for dir in &dirs {
-        wait_until("the files are as before", || contents(dir.path()) == intact);
+    for dir in dirs {
+        wait_until("the files are as before", || contents(dir) == intact);
     }
 
     // A leader steps down if its repair is slow.
     wait_until("the repaired block is served", || {
-        [&leader, &follower].iter().any(|broker| fetch(broker, 40).is_ok_and(|next| next > 40))
+        cluster.running().any(|node| fetch(node, 40).is_ok_and(|next| next > 40))
     });
 }
 
@@ -428,6 +430,7 @@ fn small_segments_make_room_for_an_older_one_that_does_not_fit() {
     assert!(broker.stop());
     let broker = start(&dir, &[]);
     occupy(&volume, "ballast", 3 << 20);
+    broker.wait_for_log("event=disk_full");
     broker.connect().set_configs(Resource::Topic(TOPIC), &[(SETTING, None)]);
 
     assert_eq!(await_compressed(&dir).len(), 4);
@@ -466,18 +469,16 @@ fn retention_by_disk_deletes_nothing_that_fits_once_it_is_compressed() {
 #[test]
 fn a_new_replica_fits_a_disk_that_is_smaller_than_its_original_bytes() {
     let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let leader = start(dir.path(), &[]);
-    let address = leader.address.to_string();
-    replicas::create(leader.address, &[1]);
-    append(&leader, 0..1000);
+    let mut cluster = Cluster::of([config(&[])]);
+    cluster.client().create_topic_on(TOPIC, &[1], &[]);
+    append(cluster.node(1), 0..1000);
 
-    let follower = start(&volume.path().join("data"), &["--join", &address]);
-    wait_until("the replica is added", || {
-        let arguments = ["topic", "alter", TOPIC, "--replication-factor", "2", "--execute", "-b"];
-        let output = std::process::Command::new(MILLRACE).args(arguments).arg(&address).output();
-        output.unwrap().status.success()
-    });
-    replicas::await_state(leader.address, 1, 2);
+    cluster.add(config(&[]).in_dir(&volume.path().join("data")));
+    let follower = cluster.node(2);
+    let arguments = ["topic", "alter", TOPIC, "--replication-factor", "2", "--execute", "-b"];
+    run(std::process::Command::new(MILLRACE)
+        .args(arguments)
+        .arg(cluster.node(1).address.to_string()));
+    cluster.client().await_state(TOPIC, 1, 2);
     assert!(!follower.has_logged("is full"), "{}", follower.log());
 }

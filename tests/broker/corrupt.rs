@@ -9,12 +9,9 @@ use std::path::{Path, PathBuf};
 
 use millrace_engine::{BatchIter, ProducerStamp};
 use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
 
 use crate::support::{
-    Broker, Connection, MILLRACE, Resource, backends, batch, file_names, wait_until,
+    Broker, Cluster, Connection, MILLRACE, Resource, backends, batch, file_names, wait_until,
 };
 
 /// The number of batches that `fill` writes. Each has one record, and ten make a segment.
@@ -302,39 +299,18 @@ fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
 
 #[test]
 fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let leader = Broker::start(dirs[0].path(), &EAGER_SCRUB);
-    let address = leader.address.to_string();
-    let follower =
-        Broker::start(dirs[1].path(), &[&EAGER_SCRUB[..], &["--join", &address]].concat());
+    let cluster = Cluster::start_with(2, &EAGER_SCRUB);
+    cluster.client().create_topic_on("t", &[1, 2], &[("segment.bytes", "1048576")]);
+    let leader = cluster.node(1);
+    let follower = cluster.node(2);
     let mut connection = leader.connect();
-    wait_until("both nodes serve", || {
-        connection.metadata().is_ok_and(|metadata| metadata.brokers.len() == 2)
-    });
-
-    let topic = CreatableTopic {
-        name: "t".to_owned(),
-        num_partitions: -1,
-        replication_factor: -1,
-        assignments: vec![CreatableReplicaAssignment {
-            partition_index: 0,
-            broker_ids: vec![1, 2],
-        }],
-        configs: vec![CreatableTopicConfig {
-            name: "segment.bytes".to_owned(),
-            value: Some("1048576".to_owned()),
-        }],
-    };
-    let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
-    assert_eq!(connection.request(&request, 5).unwrap().topics[0].error_code, 0);
 
     for _ in 0..BATCHES {
         let records = batch(ProducerStamp::default(), [vec![7; VALUE_BYTES]]);
         connection.append_with_retries("t", 0, &records);
     }
 
-    let files = dirs.each_ref().map(|dir| old_segment(&dir.path().join("t-0")).1);
+    let files = [leader, follower].map(|node| old_segment(&node.dir().join("t-0")).1);
     let intact = std::fs::read(&files[0]).unwrap();
     // The magic byte of the leader's third batch is corrupted. Reading it quarantines the segment.
     corrupt(&files[0], intact.len() as u64 / 10 * 2 + MAGIC_POSITION);

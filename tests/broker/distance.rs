@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::produce::ProduceRequest;
 
-use crate::support::replicas::{self, TOPIC};
 use crate::support::{
-    Broker, Link, MILLRACE, Network, PRODUCE_VERSION, TIMEOUT, batch, env_or, produce_request, run,
+    Broker, Cluster, Link, MILLRACE, Network, Node, NodeConfig, PLACED as TOPIC, PRODUCE_VERSION,
+    TIMEOUT, batch, env_or, produce_request, run,
 };
 
 const MB: usize = 1_000_000;
@@ -108,29 +108,29 @@ fn compare_with_tcp(round_trip_ms: u64) {
     let tcp = tcp_rate(&network);
 
     let program = std::env::var("MILLRACE").unwrap_or_else(|_| MILLRACE.to_owned());
-    let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let start = |index: usize, arguments: &[&str]| {
-        network.hosts[index].start_broker(&program, directories[index].path(), arguments)
-    };
-    let leader = start(0, &[]);
-    let follower = start(1, &["--join", &leader.address.to_string()]);
-    let target = start(2, &[]);
+    let config =
+        |index: usize| NodeConfig::new(&[]).with_program(&program).on_host(&network.hosts[index]);
+    let source = Cluster::of([0, 1].map(config));
+    let target = Cluster::of([config(2)]);
+    let leader = source.node(1);
 
-    replicas::create(leader.address, &[1]);
-    let producer = producer_rate(&leader, directories[0].path());
+    source.client().create_topic_on(TOPIC, &[1], &[]);
+    let producer = producer_rate(leader, leader.dir());
 
-    let copy_rate = |index: usize, node: &Broker, line: String| {
+    let copy_rate = |node: &Node, line: String| {
         let mut command = Command::new(&program);
         command.args(line.split(' ')).args(["-b", &node.address.to_string()]);
         std::thread::scope(|scope| {
             scope.spawn(|| run(&mut command));
-            rate_of(|| stored_bytes(directories[index].path()))
+            rate_of(|| stored_bytes(node.dir()))
         })
     };
     let reassignment =
-        copy_rate(1, &follower, format!("partition move {TOPIC} --to 1,2 --execute"));
-    let mirror =
-        copy_rate(2, &target, format!("mirror create --from {} --topics {TOPIC}", leader.address));
+        copy_rate(source.node(2), format!("partition move {TOPIC} --to 1,2 --execute"));
+    let mirror = copy_rate(
+        target.node(1),
+        format!("mirror create --from {} --topics {TOPIC}", leader.address),
+    );
 
     let percents = [producer, reassignment, mirror].map(|rate| 100 * rate / tcp);
     println!("{round_trip_ms} ms: TCP {tcp} kB/s; producer, reassignment, mirror: {percents:?} %");

@@ -10,8 +10,9 @@ use millrace_net::messages::create_acls::{AclCreation, CreateAclsRequest};
 use millrace_net::messages::fetch::{FetchRequest, FetchResponse, ForgottenTopic, PartitionData};
 use tempfile::TempDir;
 
-use crate::support::replicas::{self, TOPIC, await_state};
-use crate::support::{Broker, Connection, batch, fetch_request, wait_until};
+use crate::support::{
+    Broker, Cluster, Connection, NodeConfig, PLACED as TOPIC, batch, fetch_request, wait_until,
+};
 
 const VERSION: i16 = 12;
 /// Longer than the client's read timeout, so a fetch that waits this long fails the test.
@@ -291,31 +292,23 @@ fn a_session_continues_on_another_connection_and_leaves_no_waiter_when_it_is_clo
     await_waiters(&broker, 0);
 }
 
-/// Starts a second broker, and replicates [`TOPIC`] on both.
-fn join(first: &Broker, arguments: &[&str], brokers: [i32; 2]) -> (TempDir, Broker) {
-    let second = start(&[&["--join", &first.address.to_string()], arguments].concat());
-    let mut admin = first.connect();
-    wait_until("both nodes serve", || admin.metadata().unwrap().brokers.len() == 2);
-    replicas::create(first.address, &brokers);
-    second
-}
-
 /// As in KAFKA-9137, consumers' sessions fill the cache.
 #[test]
 fn a_follower_gets_a_session_in_a_full_cache_and_evicts_no_consumer() {
     let arguments = ["--shards", "1", "--set=max.incremental.fetch.session.cache.slots=1"];
-    let (_dir, leader) = start(&arguments);
-    let mut consumer = leader.connect();
+    let mut cluster = Cluster::start_with(1, &arguments);
+    let mut consumer = cluster.node(1).connect();
     consumer.create_topic("other", 5, &[]);
 
     let full = FetchRequest { session_epoch: 0, ..fetch_request("other", &[0, 1, 2, 3, 4], 0, 0) };
     let session_id = consumer.request(&full, VERSION).unwrap().session_id;
     assert_eq!(consumer.request(&full, VERSION).unwrap().session_id, 0);
     // A session has one waiter for each partition: five here, and one for the follower.
-    await_waiters(&leader, 5);
+    await_waiters(cluster.node(1), 5);
 
-    let _follower = join(&leader, &arguments, [1, 2]);
-    await_waiters(&leader, 6);
+    cluster.add(NodeConfig::new(&arguments));
+    cluster.client().create_topic_on(TOPIC, &[1, 2], &[]);
+    await_waiters(cluster.node(1), 6);
     let next = consumer.request(&FetchRequest { session_id, session_epoch: 1, ..full }, VERSION);
     assert_eq!(next.unwrap().error_code, 0);
 }
@@ -323,15 +316,15 @@ fn a_follower_gets_a_session_in_a_full_cache_and_evicts_no_consumer() {
 /// This covers the scenario of KAFKA-9338.
 #[test]
 fn an_idle_session_is_fenced_by_a_new_leader_epoch() {
-    let (_dir, first) = start(&[]);
-    let (_other, second) = join(&first, &[], [2, 1]);
-    let mut session = Session::open(&first, 1);
+    let mut cluster = Cluster::start(2);
+    cluster.client().create_topic_on(TOPIC, &[2, 1], &[]);
+    let mut session = Session::open(cluster.node(1), 1);
     session.seek(0, 0).request.topics[0].partitions[0].current_leader_epoch = 0;
     assert_eq!(session.fetch(0), []);
 
     session.send(FOREVER_MS);
     // The second broker leads, so its stop causes an election.
-    assert!(second.stop());
+    cluster.node_mut(2).stop();
     assert_eq!(errors(&session.receive()), [ErrorCode::FencedLeaderEpoch]);
 }
 
@@ -339,10 +332,13 @@ fn an_idle_session_is_fenced_by_a_new_leader_epoch() {
 fn every_fetch_of_a_session_names_the_preferred_read_replica() {
     let selector =
         "--set=replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector";
-    let (_dir, leader) = start(&[selector, "--set=broker.rack=a"]);
-    let _follower = join(&leader, &["--set=broker.rack=b"], [1, 2]);
-    let mut session = Session::open(&leader, 1);
-    replicas::produce(leader.address, &batch(ProducerStamp::default(), ["first"]));
+    let cluster = Cluster::of([
+        NodeConfig::new(&[selector, "--set=broker.rack=a"]),
+        NodeConfig::new(&["--set=broker.rack=b"]),
+    ]);
+    cluster.client().create_topic_on(TOPIC, &[1, 2], &[]);
+    let mut session = Session::open(cluster.node(1), 1);
+    cluster.client().produce(TOPIC, 1);
     wait_until("the session is idle", || session.seek(0, 1).fetch(0).is_empty());
 
     session.request.rack_id = "b".to_owned();
@@ -360,8 +356,10 @@ fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
         "--set=replica.fetch.wait.max.ms=20",
         "--set=broker.session.timeout.ms=600000",
     ];
-    let (_dir, leader) = start(&arguments);
-    let (_other, follower) = join(&leader, &arguments, [1, 2]);
+    let cluster = Cluster::start_with(2, &arguments);
+    cluster.client().create_topic_on(TOPIC, &[1, 2], &[]);
+    let leader = cluster.node(1);
+    let follower = cluster.node(2);
     let mut producer = leader.connect();
     produce(&mut producer, 0);
 
@@ -372,13 +370,13 @@ fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
     produce(&mut producer, 0);
     // If that record had caused a shrink, it must complete now, or it would pass for the next one.
     std::thread::sleep(std::time::Duration::from_millis(500));
-    await_state(leader.address, 1, 2);
+    leader.client().await_state(TOPIC, 1, 2);
 
     follower.signal("STOP");
     produce(&mut producer, 0);
-    await_state(leader.address, 1, 1);
+    leader.client().await_state(TOPIC, 1, 1);
 
     follower.signal("CONT");
-    await_state(leader.address, 1, 2);
+    leader.client().await_state(TOPIC, 1, 2);
     leader.await_metric("millrace_isr_shrinks_total", 1);
 }

@@ -14,8 +14,8 @@ use millrace_net::messages::offset_fetch::OffsetFetchRequest;
 
 use self::clients::{Consumer, GROUP, LogFile, Producer};
 use crate::support::{
-    Broker, Filesystem, Link, MILLRACE, Network, Speed, TIMEOUT, Volume, env_or, metrics,
-    require_programs, run, wait_until, with_settings,
+    Cluster, Filesystem, Link, MILLRACE, Network, NodeConfig, Speed, TIMEOUT, Volume, env_or,
+    metrics, require_programs, run, wait_until, with_settings,
 };
 
 const TOPIC: &str = "logs";
@@ -26,8 +26,8 @@ const SPEED: Speed =
     Speed { bytes_per_second: 20_000_000, iops: 3000, latency: Duration::from_millis(1) };
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-struct Cluster {
-    brokers: Vec<Broker>,
+struct Flood {
+    cluster: Cluster,
     volumes: Vec<Volume>,
     network: Network,
     program: String,
@@ -56,23 +56,25 @@ fn used_percent(volume: &Volume) -> u64 {
     100 - 100 * space.f_bavail / space.f_blocks
 }
 
-impl Cluster {
+impl Flood {
     fn start(settings: &[&str]) -> Option<Self> {
         require_programs(&["kcat"])?;
         let file = LogFile::collect();
         let network = Network::create(3, LINK)?;
         let volumes: Vec<_> =
             network.hosts.iter().map(|_| create_volume()).collect::<Option<_>>()?;
-        let directories: Vec<_> = volumes.iter().map(|volume| volume.path().join("data")).collect();
 
         let program = std::env::var("MILLRACE").unwrap_or_else(|_| MILLRACE.to_owned());
         let common = ["default.replication.factor=3", "min.insync.replicas=2", "millrace.shards=4"];
         let arguments = with_settings(&[], &[&common, settings].concat());
-        let brokers = network.start_cluster(&program, &directories, &arguments);
+        let config = |volume: &Volume| {
+            NodeConfig::new(&arguments).with_program(&program).in_dir(&volume.path().join("data"))
+        };
+        let cluster = Cluster::on_hosts(&network, volumes.iter().map(config));
 
-        let cluster = Self { brokers, volumes, network, program, file };
-        cluster.command(&format!("topic create {TOPIC} --partitions {PARTITIONS}"));
-        Some(cluster)
+        let flood = Self { cluster, volumes, network, program, file };
+        flood.command(&format!("topic create {TOPIC} --partitions {PARTITIONS}"));
+        Some(flood)
     }
 
     fn command(&self, line: &str) {
@@ -88,7 +90,7 @@ impl Cluster {
         let request =
             DescribeGroupsRequest { groups: vec![GROUP.to_owned()], ..Default::default() };
         wait_until("the group is stable", || {
-            self.brokers.iter().any(|broker| {
+            self.cluster.nodes.iter().any(|broker| {
                 let group = broker.connect().request(&request, 5).unwrap().groups.remove(0);
                 group.group_state == "Stable" && group.members.len() == CONSUMERS
             })
@@ -124,25 +126,26 @@ impl Cluster {
     }
 
     fn assert_all_are_up(&mut self) {
-        assert!(self.brokers.iter_mut().all(Broker::is_up), "a node has exited");
+        assert!(self.cluster.nodes.iter_mut().all(|node| !node.has_exited()), "a node has exited");
     }
 
     fn appended_bytes(&self) -> u64 {
-        self.brokers.iter().map(|broker| broker.metric("millrace_topic_bytes_in_total")).sum()
+        self.cluster.nodes.iter().map(|broker| broker.metric("millrace_topic_bytes_in_total")).sum()
     }
 
     /// Returns the series of all nodes that count errors in responses to producers.
     fn produce_errors(&self) -> Vec<String> {
         const PREFIX: &str = r#"millrace_request_errors_total{api="Produce""#;
-        let text: String = self.brokers.iter().map(|broker| metrics(&broker.admin())).collect();
+        let text: String =
+            self.cluster.nodes.iter().map(|broker| metrics(&broker.admin())).collect();
         text.lines().filter(|line| line.starts_with(PREFIX)).map(str::to_owned).collect()
     }
 
     /// Returns the epochs of the quorum and of all partitions, which rise with each new leader.
     fn leader_epochs(&self) -> BTreeMap<String, i64> {
-        let quorum = self.brokers[0].metric("millrace_quorum_epoch").cast_signed();
+        let quorum = self.cluster.nodes[0].metric("millrace_quorum_epoch").cast_signed();
         let mut epochs = BTreeMap::from([("the quorum".to_owned(), quorum)]);
-        for topic in self.brokers[0].connect().metadata().unwrap().topics {
+        for topic in self.cluster.nodes[0].connect().metadata().unwrap().topics {
             let name = topic.name.unwrap();
             for partition in topic.partitions {
                 let name = format!("{name}-{}", partition.partition_index);
@@ -156,7 +159,8 @@ impl Cluster {
     fn committed_lines(&self) -> u64 {
         let request =
             OffsetFetchRequest { group_id: GROUP.to_owned(), topics: None, ..Default::default() };
-        self.brokers
+        self.cluster
+            .nodes
             .iter()
             .flat_map(|broker| broker.connect().request(&request, 7).unwrap().topics)
             .flat_map(|topic| topic.partitions)
@@ -167,7 +171,7 @@ impl Cluster {
     /// Returns the sum of the high watermarks, or `None` while a partition has no leader.
     fn readable_lines(&self) -> Option<u64> {
         let end = |partition| {
-            self.brokers.iter().find_map(|broker| {
+            self.cluster.nodes.iter().find_map(|broker| {
                 let response = broker.connect().fetch(TOPIC, partition, 0).unwrap();
                 u64::try_from(response.high_watermark).ok()
             })
@@ -176,11 +180,11 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for Flood {
     /// Keeps the nodes' logs.
     fn drop(&mut self) {
         let test = std::thread::current().name().unwrap_or_default().replace("::", "-");
-        for (broker, number) in self.brokers.iter().zip(1..) {
+        for (broker, number) in self.cluster.nodes.iter().zip(1..) {
             let path = format!("{}/{test}-{number}.log", env!("CARGO_TARGET_TMPDIR"));
             if std::fs::write(&path, broker.log()).is_ok() {
                 println!("the log of host{number} is in {path}");
@@ -192,54 +196,54 @@ impl Drop for Cluster {
 #[test]
 #[ignore = "it takes ten minutes"]
 fn retention_by_disk_refuses_no_write_and_changes_no_leader() {
-    let Some(mut cluster) = Cluster::start(&["millrace.retention.disk.percent=80"]) else { return };
-    let consumers = cluster.start_consumers();
-    let epochs = cluster.leader_epochs();
-    let assert_undisturbed = |cluster: &Cluster| {
-        assert_eq!(cluster.produce_errors(), [""; 0], "writes were refused");
-        let mut changed = cluster.leader_epochs();
+    let Some(mut flood) = Flood::start(&["millrace.retention.disk.percent=80"]) else { return };
+    let consumers = flood.start_consumers();
+    let epochs = flood.leader_epochs();
+    let assert_undisturbed = |flood: &Flood| {
+        assert_eq!(flood.produce_errors(), [""; 0], "writes were refused");
+        let mut changed = flood.leader_epochs();
         changed.retain(|name, epoch| epochs.get(name) != Some(epoch));
         assert!(changed.is_empty(), "these have new leader epochs: {changed:?}");
     };
 
-    let producers = cluster.start_producers(TOPIC);
-    cluster.watch(&producers, |cluster| {
-        assert_undisturbed(cluster);
+    let producers = flood.start_producers(TOPIC);
+    flood.watch(&producers, |flood| {
+        assert_undisturbed(flood);
         assert!(consumers.iter().all(Consumer::is_reading), "a consumer has failed");
-        cluster.appended_bytes() > volume_mib() << 20
+        flood.appended_bytes() > volume_mib() << 20
     });
 
     let sent = Producer::finish_all(producers);
-    wait_until("the group has committed all lines", || cluster.committed_lines() >= sent);
+    wait_until("the group has committed all lines", || flood.committed_lines() >= sent);
     assert_eq!(Consumer::finish_all(consumers), sent);
-    assert_undisturbed(&cluster);
+    assert_undisturbed(&flood);
     println!("{sent} lines were read once and in order");
 }
 
 #[test]
 #[ignore = "it takes ten minutes"]
 fn full_disks_stop_no_node_and_take_writes_after_a_topic_is_deleted() {
-    let Some(mut cluster) = Cluster::start(&[]) else { return };
-    cluster.command(&format!("topic create later --partitions {PARTITIONS}"));
-    let consumers = cluster.start_consumers();
+    let Some(mut flood) = Flood::start(&[]) else { return };
+    flood.command(&format!("topic create later --partitions {PARTITIONS}"));
+    let consumers = flood.start_consumers();
 
-    let producers = cluster.start_producers(TOPIC);
-    cluster.watch(&producers, |cluster| {
-        let is_refused = !cluster.produce_errors().is_empty();
-        is_refused && cluster.volumes.iter().all(|volume| used_percent(volume) >= 70)
+    let producers = flood.start_producers(TOPIC);
+    flood.watch(&producers, |flood| {
+        let is_refused = !flood.produce_errors().is_empty();
+        is_refused && flood.volumes.iter().all(|volume| used_percent(volume) >= 70)
     });
-    println!("{}", cluster.produce_errors().join("\n"));
+    println!("{}", flood.produce_errors().join("\n"));
     drop(producers);
 
     wait_until("the group reads and commits on the full disks", || {
-        Some(cluster.committed_lines()) == cluster.readable_lines()
+        Some(flood.committed_lines()) == flood.readable_lines()
     });
     let read = Consumer::finish_all(consumers);
-    assert_eq!(read, cluster.committed_lines());
+    assert_eq!(read, flood.committed_lines());
 
     let deleted = Instant::now();
-    cluster.brokers[0].connect().delete_topic(TOPIC);
-    let sent = Producer::finish_all(cluster.start_producers("later"));
-    cluster.assert_all_are_up();
+    flood.cluster.nodes[0].connect().delete_topic(TOPIC);
+    let sent = Producer::finish_all(flood.start_producers("later"));
+    flood.assert_all_are_up();
     println!("{read} lines were read; {sent} more took {:?} after the deletion", deleted.elapsed());
 }

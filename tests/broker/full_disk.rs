@@ -2,7 +2,6 @@
 //! without a restart once an operator frees space.
 
 use std::io::{Seek as _, SeekFrom, Write as _};
-use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -13,8 +12,8 @@ use millrace_net::ErrorCode;
 use millrace_uring::sys;
 
 use crate::support::{
-    Broker, Connection, Filesystem, MILLRACE, Resource, Volume, backends, batch, replicas,
-    reserve_address, wait_until, with_settings,
+    Broker, Cluster, Connection, Filesystem, MILLRACE, NodeConfig, PLACED, PartitionState,
+    Resource, Volume, backends, batch, wait_until, with_settings,
 };
 
 /// The free space of a new volume, MiB.
@@ -273,22 +272,20 @@ fn a_full_disk_rejects_produce_to_synced_topics_on_each_driver() {
 #[test]
 fn the_controller_of_two_nodes_stops_leading_on_a_full_disk_and_rejoins_with_room() {
     let Some(disk) = small_volume(Filesystem::Ext4) else { return };
-    let other = tempfile::tempdir().unwrap();
-    let first = Broker::start(disk.path(), &[]);
-    let second = Broker::start(other.path(), &["--join", &first.address.to_string()]);
-    replicas::create(first.address, &[1, 2]);
-    replicas::produce(first.address, &numbered_batch(0));
+    let cluster = Cluster::of([NodeConfig::new(&[]).in_dir(disk.path()), NodeConfig::new(&[])]);
+    cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
+    cluster.client().append(PLACED, &numbered_batch(0));
 
     occupy(&disk, "filler", 0);
-    // Broker 2 becomes the leader, and is the only replica in sync.
-    replicas::await_state(second.address, 2, 1);
+    let client = cluster.node(2).client();
+    client.await_state(PLACED, 2, 1);
     for round in 1..20 {
-        replicas::produce(second.address, &numbered_batch(round * RECORDS));
-        assert_eq!(replicas::state(second.address), Some((2, 1)));
+        client.append(PLACED, &numbered_batch(round * RECORDS));
+        assert_eq!(client.state(PLACED, 0), Some(PartitionState { leader: 2, in_sync: 1 }));
     }
 
     std::fs::remove_file(disk.path().join("filler")).unwrap();
-    replicas::await_state(second.address, 2, 2);
+    client.await_state(PLACED, 2, 2);
 }
 
 #[test]
@@ -326,71 +323,35 @@ fn await_success(broker: &Broker, line: &str) {
     wait_until(line, || cli(broker, line).status.success());
 }
 
-/// Three voters, each on a volume of its own. Node 1 leads [`replicas::TOPIC`].
-struct Cluster {
-    nodes: Vec<Broker>,
-    volumes: [Volume; 3],
-}
+/// Starts three voters, each on a volume of its own, with [`PLACED`] on these brokers.
+fn start_on_volumes(replicas: &[i32]) -> Option<([Volume; 3], Cluster)> {
+    let volumes = [
+        small_volume(Filesystem::Ext4)?,
+        small_volume(Filesystem::Xfs)?,
+        small_volume(Filesystem::Ext4)?,
+    ];
+    let settings = ["offsets.topic.num.partitions=3", "millrace.group.metrics.interval.ms=100"];
+    let arguments = with_settings(&["--shards", "2"], &settings);
 
-impl Cluster {
-    fn start(assignment: &[i32]) -> Option<Self> {
-        let volumes = [
-            small_volume(Filesystem::Ext4)?,
-            small_volume(Filesystem::Xfs)?,
-            small_volume(Filesystem::Ext4)?,
-        ];
-        let mut cluster = Self { nodes: Vec::new(), volumes };
-        for index in 0..3 {
-            let node = cluster.start_node(index, reserve_address());
-            cluster.nodes.push(node);
-        }
-
-        let is_complete = |line: &String| {
-            line.split_once("quorum voters:").is_some_and(|(_, ids)| ids.matches(',').count() >= 2)
-        };
-        wait_until("all nodes vote", || cluster.nodes[0].log_lines().iter().any(is_complete));
-        replicas::create(cluster.nodes[0].address, assignment);
-        Some(cluster)
-    }
-
-    fn start_node(&self, index: usize, address: SocketAddr) -> Broker {
-        let id = format!("node.id={}", index + 1);
-        let join = self.nodes.first().map(|node| format!("--join={}", node.address));
-        let settings =
-            [&id, "offsets.topic.num.partitions=3", "millrace.group.metrics.interval.ms=100"];
-        let mut arguments = with_settings(&["--shards", "2"], &settings);
-        arguments.extend(join.as_deref());
-        Broker::start_at(address, self.volumes[index].path(), &arguments)
-    }
-
-    /// Kills all nodes and starts them again, which needs an election.
-    fn restart(&mut self) {
-        let addresses: Vec<_> = self.nodes.drain(..).map(|node| node.address).collect();
-        let cluster = &*self;
-        self.nodes = std::thread::scope(|scope| {
-            let start = |(index, address)| scope.spawn(move || cluster.start_node(index, address));
-            let threads: Vec<_> = addresses.into_iter().enumerate().map(start).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
-        });
-    }
+    let cluster =
+        Cluster::of(volumes.iter().map(|volume| NodeConfig::new(&arguments).in_dir(volume.path())));
+    cluster.client().create_topic_on(PLACED, replicas, &[]);
+    Some((volumes, cluster))
 }
 
 #[test]
 fn a_cluster_whose_disks_fill_together_serves_groups_and_trims() {
-    let Some(cluster) = Cluster::start(&[1, 2, 3]) else { return };
-    let first = &cluster.nodes[0];
+    let Some((volumes, cluster)) = start_on_volumes(&[1, 2, 3]) else { return };
+    let first = cluster.node(1);
     await_success(first, "topic alter placed --set min.insync.replicas=2");
-    replicas::produce(first.address, &numbered_batch(0));
+    cluster.client().append(PLACED, &numbered_batch(0));
 
-    for (node, volume) in cluster.nodes.iter().zip(&cluster.volumes) {
+    for (node, volume) in cluster.nodes.iter().zip(&volumes) {
         occupy(volume, "filler", 3 << 20);
         node.wait_for_log("the disk is full, so producers are refused");
     }
     for node in &cluster.nodes {
-        assert_ne!(
-            node.connect().produce(replicas::TOPIC, 0, numbered_batch(0)).unwrap().error_code,
-            0
-        );
+        assert_ne!(node.connect().produce(PLACED, 0, numbered_batch(0)).unwrap().error_code, 0);
     }
 
     await_success(first, "consume placed --group readers");
@@ -399,24 +360,24 @@ fn a_cluster_whose_disks_fill_together_serves_groups_and_trims() {
         b"",
         "the offset was committed"
     );
-    assert!(replicas::state(first.address).is_some_and(|(_, in_sync)| in_sync >= 2));
+    assert!(first.client().state(PLACED, 0).is_some_and(|state| state.in_sync >= 2));
     await_success(first, "topic trim placed --before end --execute");
 }
 
 #[test]
 fn trim_frees_all_disks_of_a_full_cluster_that_has_crashed() {
-    let Some(mut cluster) = Cluster::start(&[1, 2, 3]) else { return };
+    let Some((volumes, mut cluster)) = start_on_volumes(&[1, 2, 3]) else { return };
     for round in 0..200 {
-        replicas::produce(cluster.nodes[0].address, &numbered_batch(round * RECORDS));
+        cluster.client().append(PLACED, &numbered_batch(round * RECORDS));
     }
-    for volume in &cluster.volumes {
+    for volume in &volumes {
         occupy(volume, "filler", 3 << 20);
     }
 
-    cluster.restart();
-    await_success(&cluster.nodes[0], "topic trim placed --before end --execute");
+    cluster.crash_and_restart();
+    await_success(cluster.node(1), "topic trim placed --before end --execute");
     wait_until("all disks have space", || {
-        cluster.volumes.iter().all(|volume| free_bytes(volume) > 8 << 20)
+        volumes.iter().all(|volume| free_bytes(volume) > 8 << 20)
     });
 }
 
@@ -441,28 +402,28 @@ fn retention_by_disk_does_not_delete_records_for_preallocated_blocks() {
 
 #[test]
 fn voters_without_a_free_block_restart_elect_a_leader_and_delete_a_topic() {
-    let Some(mut cluster) = Cluster::start(&[1, 2, 3]) else { return };
+    let Some((volumes, mut cluster)) = start_on_volumes(&[1, 2, 3]) else { return };
     for round in 0..200 {
-        replicas::produce(cluster.nodes[0].address, &numbered_batch(round * RECORDS));
+        cluster.client().append(PLACED, &numbered_batch(round * RECORDS));
     }
-    for volume in &cluster.volumes {
+    for volume in &volumes {
         occupy(volume, "filler", 0);
     }
 
-    cluster.restart();
-    await_success(&cluster.nodes[0], "topic delete placed");
+    cluster.crash_and_restart();
+    await_success(cluster.node(1), "topic delete placed");
     wait_until("all disks have space", || {
-        cluster.volumes.iter().all(|volume| free_bytes(volume) > 8 << 20)
+        volumes.iter().all(|volume| free_bytes(volume) > 8 << 20)
     });
-    assert!(cluster.nodes.iter_mut().all(Broker::is_up));
+    assert!(cluster.nodes.iter_mut().all(|node| !node.has_exited()));
 }
 
 #[test]
 fn retention_by_disk_names_the_fullest_disk_and_the_groups_that_missed_records() {
     // Node 3 coordinates one of the groups, and has no replica. The follower's disk is the fuller one.
-    let Some(cluster) = Cluster::start(&[1, 2]) else { return };
-    let first = &cluster.nodes[0];
-    replicas::produce(first.address, &numbered_batch(0));
+    let Some((_volumes, cluster)) = start_on_volumes(&[1, 2]) else { return };
+    let first = cluster.node(1);
+    cluster.client().append(PLACED, &numbered_batch(0));
     let groups = ["a", "b", "c"];
     for group in groups {
         await_success(first, &format!("consume placed --group {group}"));
@@ -472,19 +433,19 @@ fn retention_by_disk_names_the_fullest_disk_and_the_groups_that_missed_records()
         .connect()
         .set_configs(Resource::AllBrokers, &[("millrace.retention.disk.percent", Some("95"))]);
     for round in 1..800 {
-        replicas::produce(first.address, &numbered_batch(round * RECORDS));
+        cluster.client().append(PLACED, &numbered_batch(round * RECORDS));
     }
 
     first.wait_for_log("deleted records because the disk has reached");
     assert!(first.metric("millrace_retention_disk_deleted_bytes_total") > 0);
-    cluster.nodes[1].wait_for_log("deleted records because the leader has deleted them");
+    cluster.node(2).wait_for_log("deleted records because the leader has deleted them");
     for command in ["doctor", "topic describe placed"] {
         let output = String::from_utf8(cli(first, command).stdout).unwrap();
         assert!(output.contains("retention by disk: the disk of"), "{output}");
     }
     for group in groups {
         let line = format!("records were deleted before group {group} had read them");
-        wait_until(&line, || cluster.nodes.iter().any(|node| node.has_logged(&line)));
+        wait_until(&line, || cluster.has_logged(&line));
     }
 }
 

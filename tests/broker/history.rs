@@ -4,14 +4,11 @@
 mod audit;
 mod rebalances;
 
-use std::path::Path;
-
 use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 
-use crate::support::replicas::{self, TOPIC};
 use crate::support::{
-    ANY_PORT, Broker, Resource, admin_get, now_ms, reserve_address, single_record, wait_for,
-    wait_until, with_settings,
+    ANY_PORT, Broker, Cluster, NodeConfig, PLACED, Resource, await_formed, concurrently, now_ms,
+    reserve_address, single_record, wait_for, wait_until, with_settings,
 };
 
 const FAST_CLEANUP: [&str; 3] = [
@@ -50,28 +47,9 @@ fn flush_log(broker: &Broker) {
     broker.wait_for_log(&name);
 }
 
-fn await_in_sync(broker: &Broker) {
-    wait_until("the node is in sync", || {
-        admin_get(&broker.admin(), "/insync").starts_with("HTTP/1.1 200")
-    });
-}
-
-/// Starts the brokers 1 to 3, and waits until they all vote.
-fn start_cluster(listeners: &str, root: &Path, settings: &[&str]) -> [Broker; 3] {
-    let settings = [&STABLE_QUORUM, settings].concat();
-    let start = |name: &str, join: &[&str]| {
-        let arguments = with_settings(&[&["--shards", "1"], join].concat(), &settings);
-        Broker::start_on(listeners, &root.join(name), &arguments)
-    };
-
-    let first = start("1", &[]);
-    let join = ["--join", &first.address.to_string()];
-    let nodes = [first, start("2", &join), start("3", &join)];
-    for node in &nodes {
-        await_line(node, &["quorum voters:", " 1", " 2", " 3"]);
-        await_in_sync(node);
-    }
-    nodes
+fn start_cluster(listener: &str, settings: &[&str]) -> Cluster {
+    let arguments = with_settings(&["--shards", "1"], &[&STABLE_QUORUM, settings].concat());
+    Cluster::of([(); 3].map(|()| NodeConfig::new(&arguments).listening_on(listener)))
 }
 
 #[test]
@@ -133,40 +111,43 @@ fn the_deletion_of_many_replicas_is_summarized() {
 
 #[test]
 fn the_log_tells_why_a_leader_changed() {
-    let root = tempfile::tempdir().unwrap();
-    let [first, mut second, third] = start_cluster(ANY_PORT, root.path(), &[]);
+    let mut cluster = start_cluster(ANY_PORT, &[]);
     // The active controller may change on a busy machine.
-    let await_anywhere = |nodes: &[&Broker], parts: &[&str]| {
-        wait_until(parts[0], || nodes.iter().any(|node| !lines_with(node, parts).is_empty()));
+    let await_anywhere = |cluster: &Cluster, parts: &[&str]| {
+        wait_until(parts[0], || cluster.running().any(|node| !lines_with(node, parts).is_empty()));
     };
-    replicas::create(first.address, &[2, 3, 1]);
+    cluster.client().create_topic_on(PLACED, &[2, 3, 1], &[]);
 
-    replicas::produce(second.address, &single_record(now_ms(), None, Some(b"value")));
-    second.connect().delete_records(TOPIC, 0, 1);
-    await_line(&third, &["placed-0: deleted records because the leader has deleted them"]);
+    cluster.client().produce(PLACED, 1);
+    cluster.node(2).connect().delete_records(PLACED, 0, 1);
+    await_line(cluster.node(3), &["placed-0: deleted records because the leader has deleted them"]);
 
-    stop(&mut second);
-    for node in [&first, &third] {
+    cluster.node_mut(2).stop();
+    for node in cluster.running() {
         await_line(
             node,
             &["placed-0: the leader changed because broker 2 is shutting down", "leader=2->3"],
         );
     }
 
-    let second = Broker::start_at(second.address, &root.path().join("2"), &["--shards", "1"]);
-    replicas::await_state(second.address, 3, 3);
-    await_line(&first, &["placed-0: the ISR grew because a follower has caught up"]);
-    flush_log(&second);
-    assert_eq!(lines_with(&second, &["leader_changed"]), [""; 0], "the past is not logged again");
+    cluster.node_mut(2).restart();
+    cluster.client().await_state(PLACED, 3, 3);
+    await_line(cluster.node(1), &["placed-0: the ISR grew because a follower has caught up"]);
+    flush_log(cluster.node(2));
+    assert_eq!(
+        lines_with(cluster.node(2), &["leader_changed"]),
+        [""; 0],
+        "the past is not logged again"
+    );
 
     let request = ElectLeadersRequest { topic_partitions: None, ..Default::default() };
-    third.connect().request(&request, 2).unwrap();
-    await_line(&third, &["elected a preferred leader for placed-0", "user="]);
-    await_anywhere(&[&first, &second, &third], &["a client requested an election", "leader=3->2"]);
+    cluster.node(3).connect().request(&request, 2).unwrap();
+    await_line(cluster.node(3), &["elected a preferred leader for placed-0", "user="]);
+    await_anywhere(&cluster, &["a client requested an election", "leader=3->2"]);
 
-    second.kill();
-    await_anywhere(&[&first, &third], &["broker 2 stopped sending heartbeats", "leader=2->3"]);
-    await_anywhere(&[&first, &third], &["broker 2 is fenced", "leader=2->3"]);
+    cluster.node_mut(2).kill();
+    await_anywhere(&cluster, &["broker 2 stopped sending heartbeats", "leader=2->3"]);
+    await_anywhere(&cluster, &["broker 2 is fenced", "leader=2->3"]);
 }
 
 /// The nodes start as in the README.
@@ -177,15 +158,11 @@ fn a_healthy_start_logs_no_warning() {
     let join = addresses.join(",");
     let arguments = with_settings(&["--join", &join], &STABLE_QUORUM);
     let start = |address: &str| Broker::start_on(address, &root.path().join(address), &arguments);
-    let nodes = std::thread::scope(|scope| {
-        let threads = addresses.each_ref().map(|address| scope.spawn(|| start(address)));
-        threads.map(|thread| thread.join().unwrap())
-    });
+    let nodes = concurrently(&addresses, |address| start(address));
     let single = Broker::start(&root.path().join("single"), &[]);
 
-    for node in nodes.iter().chain([&single]) {
-        await_in_sync(node);
-    }
+    await_formed(&nodes);
+    await_formed([&single]);
     for node in nodes.iter().chain([&single]) {
         flush_log(node);
         let mut warnings = node.log_lines();

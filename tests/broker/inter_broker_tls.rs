@@ -5,7 +5,7 @@ mod renewal;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::{Broker, MILLRACE, wait_until};
+use crate::support::{Broker, Cluster, MILLRACE, NodeConfig, wait_until, wait_until_eq};
 
 const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 const ANY_PORT: &str = "SASL_SSL://127.0.0.1:0";
@@ -52,14 +52,10 @@ fn prepare(dir: &Path) {
     }
 }
 
-/// Starts a node with the properties that [`prepare`] wrote for `login`.
-fn start(dir: &Path, index: usize, login: &str, listen: &str, arguments: &[&str]) -> Broker {
-    let config = dir.join(format!("{login}.properties")).display().to_string();
-    Broker::start_on(
-        listen,
-        &dir.join(index.to_string()),
-        &[&["--config", &config], arguments].concat(),
-    )
+/// Describes a node with the properties that [`prepare`] wrote for `login`.
+fn config(dir: &Path, login: &str, arguments: &[&str]) -> NodeConfig {
+    let properties = dir.join(format!("{login}.properties")).display().to_string();
+    NodeConfig::new(&[&["--config", &properties], arguments].concat()).listening_on(ANY_PORT)
 }
 
 /// Returns the error of a node that tries to join `first` with these credentials.
@@ -73,35 +69,28 @@ fn tls_nodes_replicate_and_reconnect_after_all_were_killed() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     prepare(dir);
-    let mut nodes = vec![start(dir, 0, "node", ANY_PORT, &[])];
+    let mut cluster = Cluster::of([config(dir, "node", &[])]);
     for login in ["wrong", "guest"] {
-        assert!(refusal(dir, login, &nodes[0]).contains("cannot join"), "{login}");
+        assert!(refusal(dir, login, cluster.node(1)).contains("cannot join"), "{login}");
     }
 
-    let first = nodes[0].address.to_string();
-    nodes.extend([1, 2].map(|index| start(dir, index, "node", ANY_PORT, &["--join", &first])));
+    cluster.add(config(dir, "node", &[]));
+    cluster.add(config(dir, "node", &[]));
+    let [first, last] = [1, 3].map(|id| cluster.node(id).address);
     let create =
         "topic create t --partitions 3 --replication-factor 3 --config min.insync.replicas=3";
-    wait_until("three take replicas", || {
-        let created = run(dir, &format!("{create} -b {first}"));
-        created.err().is_none_or(|stderr| stderr.contains("already exists"))
-    });
+    run(dir, &format!("{create} -b {first}")).unwrap();
 
-    let addresses: Vec<_> = nodes.iter().map(|node| node.address).collect();
     std::fs::write(dir.join("lines"), "line\n").unwrap();
     for round in 1..=2 {
         for partition in 0..3 {
             run(dir, &format!("produce t -f lines --partition {partition} -b {first}")).unwrap();
         }
-        wait_until("all is read", || {
-            run(dir, &format!("consume t -b {}", addresses[2])) == Ok("line\n".repeat(3 * round))
+        wait_until_eq("the output", Ok("line\n".repeat(3 * round)), || {
+            run(dir, &format!("consume t -b {last}"))
         });
 
-        // Dropping the nodes kills them.
-        nodes.clear();
-        for (index, address) in addresses.iter().enumerate() {
-            nodes.push(start(dir, index, "node", &format!("SASL_SSL://{address}"), &[]));
-        }
+        cluster.crash_and_restart();
     }
 }
 
@@ -109,9 +98,10 @@ fn tls_nodes_replicate_and_reconnect_after_all_were_killed() {
 fn a_node_without_inter_broker_credentials_rejects_joins_with_the_reason() {
     let root = tempfile::tempdir().unwrap();
     prepare(root.path());
-    let first = start(root.path(), 0, "nameless", ANY_PORT, &[]);
+    let cluster = Cluster::of([config(root.path(), "nameless", &[])]);
+    let first = cluster.node(1);
 
-    assert!(refusal(root.path(), "node", &first).contains("cannot join"));
+    assert!(refusal(root.path(), "node", first).contains("cannot join"));
     first.wait_for_log("set its credentials");
 }
 
@@ -120,21 +110,18 @@ fn a_tls_node_rejoins_while_its_address_may_have_no_clients() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     prepare(dir);
-    let first = start(dir, 0, "node", ANY_PORT, &[]);
-    let first_address = first.address.to_string();
-    let second = start(dir, 1, "node", ANY_PORT, &["--join", &first_address]);
-    let listen = format!("SASL_SSL://{}", second.address);
-    wait_until("it has joined", || second.metric("millrace_caught_up") == 1);
-    assert!(second.stop());
+    let mut cluster = Cluster::of([(); 2].map(|()| config(dir, "node", &[])));
+    cluster.node_mut(2).stop();
+    let first = cluster.node(1);
 
     let limit = "config set --broker all max.connections.per.ip.overrides=127.0.0.1:0";
     // The command may fail after the change, when it needs another connection.
-    let _ = run(dir, &format!("{limit} -b {first_address}"));
+    let _ = run(dir, &format!("{limit} -b {}", first.address));
     wait_until("the limit applies", || {
         let _client = std::net::TcpStream::connect(first.address);
         first.has_logged("reached a connection limit")
     });
 
-    let second = start(dir, 1, "node", &listen, &[]);
-    wait_until("it has rejoined", || second.metric("millrace_caught_up") == 1);
+    cluster.node_mut(2).restart();
+    cluster.node(2).await_metric("millrace_caught_up", 1);
 }

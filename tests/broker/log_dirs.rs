@@ -14,7 +14,10 @@ use millrace_net::messages::alter_partition_reassignments::{
 };
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 
-use crate::support::{Broker, Connection, MILLRACE, batch, metrics, replicas, wait_until};
+use crate::support::{
+    Broker, Cluster, Connection, MILLRACE, NodeConfig, PLACED, batch, metrics, wait_until,
+    wait_until_eq,
+};
 
 /// KAFKA_STORAGE_ERROR.
 const STORAGE_ERROR: i16 = 56;
@@ -42,6 +45,13 @@ impl Dirs {
         let dirs = self.setting(names);
         let arguments = [&["--shards", "2", "--set", &dirs], extra_arguments].concat();
         Broker::start(self.0.path(), &arguments)
+    }
+
+    /// Describes the same broker as a member of a cluster.
+    pub(crate) fn config(&self, names: &[&str], extra_arguments: &[&str]) -> NodeConfig {
+        let dirs = self.setting(names);
+        NodeConfig::new(&[&["--shards", "2", "--set", &dirs], extra_arguments].concat())
+            .in_dir(self.0.path())
     }
 
     pub(crate) fn start(&self, names: &[&str]) -> Broker {
@@ -171,49 +181,49 @@ fn a_removed_log_dir_is_offline_only_while_it_has_partitions() {
 
 #[test]
 fn a_wiped_member_with_a_separate_metadata_dir_copies_its_replicas() {
-    let first_dirs = Dirs::new();
-    let first = first_dirs.start(&["a"]);
-    let address = first.address.to_string();
+    let mut cluster = Cluster::start_with(1, &["--shards", "2"]);
 
     for dirs in [Dirs::new(), Dirs::new()] {
         let metadata_dir = format!("metadata.log.dir={}", dirs.path("metadata").display());
-        let arguments = ["--join", &address, "--set", "node.id=2", "--set", &metadata_dir];
-        let second = dirs.start_with(&["a"], &arguments);
-        replicas::create(first.address, &[1, 2]);
-        replicas::produce(first.address, &batch(ProducerStamp::default(), ["value"]));
+        cluster.add(dirs.config(&["a"], &["--set", "node.id=2", "--set", &metadata_dir]));
+        cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
+        cluster.client().produce(PLACED, 1);
 
-        assert_eq!(dirs.partitions_in("a", replicas::TOPIC), [0]);
-        assert!(second.stop());
-        replicas::await_state(first.address, 1, 1);
+        assert_eq!(dirs.partitions_in("a", PLACED), [0]);
+        cluster.nodes.pop().unwrap().stop();
+        cluster.client().await_state(PLACED, 1, 1);
     }
 }
 
 #[test]
 fn a_reassigned_replica_stops_counting_as_offline_but_its_failed_log_dir_does_not() {
-    let first_dirs = Dirs::new();
-    let first = first_dirs.start(&["a"]);
     let dirs = Dirs::new();
     let metadata_dir = format!("metadata.log.dir={}", dirs.path("metadata").display());
-    let arguments = ["--join", &first.address.to_string(), "--set", &metadata_dir];
-    let second = dirs.start_with(&["a", "b"], &arguments);
-    replicas::create(first.address, &[1, 2]);
-    replicas::produce(first.address, &batch(ProducerStamp::default(), ["value"]));
-    assert!(second.stop());
+    let second = dirs.config(&["a", "b"], &["--set", &metadata_dir]);
+    let mut cluster = Cluster::of([NodeConfig::new(&["--shards", "2"]), second]);
+    cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
+    cluster.client().produce(PLACED, 1);
+    cluster.node_mut(2).stop();
     assert!(dirs.path("metadata/__cluster_metadata-0").is_dir());
 
-    let failed = if dirs.partitions_in("a", replicas::TOPIC).is_empty() { "b" } else { "a" };
+    let failed = if dirs.partitions_in("a", PLACED).is_empty() { "b" } else { "a" };
     std::fs::remove_dir_all(dirs.path(failed)).unwrap();
     std::fs::write(dirs.path(failed), "not a directory").unwrap();
-    let second = dirs.start_with(&["a", "b"], &arguments);
-    wait_until("the replica is offline", || second.sample("millrace_partitions_offline") == 1);
+    cluster.node_mut(2).restart();
+    let second = cluster.node(2);
+    wait_until_eq("the number of offline replicas", 1, || {
+        second.sample("millrace_partitions_offline")
+    });
 
     let partitions = vec![ReassignablePartition { partition_index: 0, replicas: Some(vec![1]) }];
-    let topics = vec![ReassignableTopic { name: replicas::TOPIC.to_owned(), partitions }];
+    let topics = vec![ReassignableTopic { name: PLACED.to_owned(), partitions }];
     let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
-    let response = first.connect().request(&request, 0).unwrap();
+    let response = cluster.node(1).connect().request(&request, 0).unwrap();
     assert_eq!(response.responses[0].partitions[0].error_code, 0);
 
-    wait_until("no replica is offline", || second.sample("millrace_partitions_offline") == 0);
+    wait_until_eq("the number of offline replicas", 0, || {
+        second.sample("millrace_partitions_offline")
+    });
     assert_eq!(second.sample("millrace_log_dirs_offline"), 1);
 }
 

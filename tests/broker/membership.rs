@@ -51,8 +51,8 @@ enum Outcome {
     Refuses,
 }
 
-/// The directories and addresses of one cluster.
-struct Cluster {
+/// The directories and addresses of nodes that may or may not form a cluster, which the fixture would assume.
+struct Site {
     root: TempDir,
     /// A loopback address of its own, so that the ports stay free between restarts.
     host: Ipv4Addr,
@@ -60,12 +60,12 @@ struct Cluster {
 
 /// A process that may refuse to start. It is killed when dropped.
 struct Node<'a> {
-    cluster: &'a Cluster,
+    site: &'a Site,
     id: u16,
     process: Process,
 }
 
-impl Cluster {
+impl Site {
     fn new() -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(1);
         let [.., high, low] = std::process::id().to_be_bytes();
@@ -134,7 +134,7 @@ impl Cluster {
                 command.args(["--join", &self.broker_address(1).to_string()]);
             }
         }
-        Node { cluster: self, id, process: Process::spawn(&mut command) }
+        Node { site: self, id, process: Process::spawn(&mut command) }
     }
 
     /// Brings the directory of node 1 into a state.
@@ -173,16 +173,16 @@ fn joined(parts: impl Iterator<Item = String>) -> String {
 
 impl Node<'_> {
     fn log(&self) -> String {
-        fs::read_to_string(self.cluster.root.path().join(format!("{}.log", self.id))).unwrap()
+        fs::read_to_string(self.site.root.path().join(format!("{}.log", self.id))).unwrap()
     }
 
     fn connect(&self) -> Connection {
-        Connection::open(self.cluster.broker_address(self.id)).unwrap()
+        Connection::open(self.site.broker_address(self.id)).unwrap()
     }
 
     /// Returns the number of live brokers, if the node serves clients.
     fn brokers(&self) -> Option<usize> {
-        let mut connection = Connection::open(self.cluster.broker_address(self.id)).ok()?;
+        let mut connection = Connection::open(self.site.broker_address(self.id)).ok()?;
         connection.socket().set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         Some(connection.metadata().ok()?.brokers.len())
     }
@@ -251,17 +251,17 @@ const NAMINGS: [Naming; 6] = [
 /// Starts node 1 with each stored state and each of the [`NAMINGS`]. The rows run concurrently.
 fn check_table(roles: &str, table: &[(Stored, [Outcome; 6])]) {
     let check_row = |stored: Stored, outcomes: [Outcome; 6]| {
-        let cluster = Cluster::new();
-        cluster.prepare(stored);
-        cluster.copy("1", "prepared");
+        let site = Site::new();
+        site.prepare(stored);
+        site.copy("1", "prepared");
 
         for (naming, expected) in NAMINGS.into_iter().zip(outcomes) {
             println!("{roles}, {stored:?}, {naming:?}: {expected:?}");
-            cluster.copy("prepared", "1");
-            let mut node = cluster.start(1, roles, naming);
+            site.copy("prepared", "1");
+            let mut node = site.start(1, roles, naming);
             node.await_outcome(naming, expected);
 
-            let is_bound = TcpStream::connect(cluster.controller_address(1)).is_ok();
+            let is_bound = TcpStream::connect(site.controller_address(1)).is_ok();
             assert!(is_bound || expected == Outcome::Refuses || roles == "broker");
         }
     };
@@ -321,10 +321,10 @@ fn a_broker_runs_alone_only_if_it_has_never_had_a_controller() {
 
 #[test]
 fn formatted_voters_form_one_cluster_with_one_bootstrap_server_and_return_without_any() {
-    let cluster = Cluster::new();
+    let site = Site::new();
     let [first, second, third] = [1, 2, 3].map(|id| {
-        cluster.format(id, V4_3, &[1, 2, 3]);
-        cluster.start(id, BOTH, Naming::Servers(&[1]))
+        site.format(id, V4_3, &[1, 2, 3]);
+        site.start(id, BOTH, Naming::Servers(&[1]))
     });
     for node in [&first, &second, &third] {
         node.await_brokers(3);
@@ -332,26 +332,26 @@ fn formatted_voters_form_one_cluster_with_one_bootstrap_server_and_return_withou
 
     drop(third);
     first.await_brokers(2);
-    let _third = cluster.start(3, BOTH, Naming::Nothing);
+    let _third = site.start(3, BOTH, Naming::Nothing);
     first.await_brokers(3);
 }
 
 #[test]
 fn a_single_node_grows_through_its_controller_listener() {
-    let cluster = Cluster::new();
-    let first = cluster.start(1, BOTH, Naming::Servers(&[1]));
+    let site = Site::new();
+    let first = site.start(1, BOTH, Naming::Servers(&[1]));
     first.await_brokers(1);
     first.connect().create_topic("t", 1, &[]);
     first.produce("t");
 
     // Endpoint type 2 selects the controllers.
     let request = DescribeClusterRequest { endpoint_type: 2, ..Default::default() };
-    let mut admin = Connection::open(cluster.controller_address(1)).unwrap();
+    let mut admin = Connection::open(site.controller_address(1)).unwrap();
     let described = admin.request(&request, 1).unwrap();
     assert_eq!(described.controller_id, 1);
-    assert_eq!(described.brokers[0].port, i32::from(cluster.controller_address(1).port()));
+    assert_eq!(described.brokers[0].port, i32::from(site.controller_address(1).port()));
 
-    let others = [2, 3].map(|id| cluster.start(id, BOTH, Naming::Servers(&[1])));
+    let others = [2, 3].map(|id| site.start(id, BOTH, Naming::Servers(&[1])));
     for node in &others {
         node.await_brokers(3);
         wait_until("all nodes vote", || {
@@ -362,7 +362,7 @@ fn a_single_node_grows_through_its_controller_listener() {
 
     drop(first);
     others[0].await_brokers(2);
-    let first = cluster.start(1, BOTH, Naming::Servers(&[1]));
+    let first = site.start(1, BOTH, Naming::Servers(&[1]));
     others[0].await_brokers(3);
     first.produce("t");
     assert!(first.connect().fetch("t", 0, 0).unwrap().high_watermark >= 3);
@@ -370,16 +370,15 @@ fn a_single_node_grows_through_its_controller_listener() {
 
 #[test]
 fn a_joined_node_stays_in_its_cluster_without_join() {
-    let cluster = Cluster::new();
-    let first = cluster.start(1, BOTH, Naming::Servers(&[1]));
+    let site = Site::new();
+    let first = site.start(1, BOTH, Naming::Servers(&[1]));
     first.await_brokers(1);
 
     for naming in [Naming::Join, Naming::Nothing, Naming::Voters(&[2])] {
-        let second = cluster.start(2, BOTH, naming);
+        let second = site.start(2, BOTH, naming);
         first.await_brokers(2);
         second.await_brokers(2);
-        TcpStream::connect(cluster.controller_address(2))
-            .expect("the controller listener is bound");
+        TcpStream::connect(site.controller_address(2)).expect("the controller listener is bound");
 
         drop(second);
         first.await_brokers(1);

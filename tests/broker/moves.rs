@@ -17,8 +17,8 @@ use millrace_net::messages::describe_log_dirs::{DescribeLogDirsRequest, Describe
 
 use crate::log_dirs::Dirs;
 use crate::support::{
-    Broker, Connection, MILLRACE, Resource, batch, now_ms, replicas, single_record, wait_until,
-    wait_with_backoff,
+    Broker, Cluster, Connection, MILLRACE, PLACED, Resource, batch, now_ms, single_record,
+    wait_until, wait_until_eq, wait_with_backoff,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -36,10 +36,10 @@ pub(crate) fn move_request(
     }
 }
 
-/// A broker with three log directories.
-struct Node {
+/// A broker with three log directories. In a cluster, the fixture owns the process, and `B` is `()`.
+struct Node<B = Broker> {
     client: Connection,
-    broker: Broker,
+    broker: B,
     dirs: Dirs,
 }
 
@@ -62,6 +62,21 @@ impl Node {
         node
     }
 
+    fn drain(&self, dir: &str, options: &[&str]) -> Output {
+        let mut command = Command::new(MILLRACE);
+        command.args([
+            "cluster",
+            "drain",
+            "1",
+            "--bootstrap",
+            &self.broker.address.to_string(),
+            "--log-dir",
+        ]);
+        command.arg(self.dirs.path(dir)).args(options).output().unwrap()
+    }
+}
+
+impl<B> Node<B> {
     /// Requests the move of partition 0 to a log directory.
     fn move_to(&mut self, dir: &str, topic: &str) -> ErrorCode {
         let response = self.client.request(&move_request(&self.dirs.path(dir), topic, vec![0]), 2);
@@ -89,14 +104,7 @@ impl Node {
 
     /// Waits until this is the only directory of a user topic, so that no copy is left.
     fn await_only(&self, directory: &str) {
-        wait_until(directory, || self.directories() == [directory]);
-    }
-
-    /// Waits until two more nodes have become voters, in either order.
-    fn await_three_voters(&self) {
-        wait_until("all nodes vote", || {
-            ["voters: 1, 2, 3", "voters: 1, 3, 2"].iter().any(|text| self.broker.has_logged(text))
-        });
+        wait_until_eq("the list of directories", vec![directory.to_owned()], || self.directories());
     }
 
     /// Waits until a move from an earlier log directory has created its copy in `dir`.
@@ -127,19 +135,13 @@ impl Node {
             CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: true };
         self.client.request(&request, 5).unwrap().topics[0].error_code
     }
+}
 
-    fn drain(&self, dir: &str, options: &[&str]) -> Output {
-        let mut command = Command::new(MILLRACE);
-        command.args([
-            "cluster",
-            "drain",
-            "1",
-            "--bootstrap",
-            &self.broker.address.to_string(),
-            "--log-dir",
-        ]);
-        command.arg(self.dirs.path(dir)).args(options).output().unwrap()
-    }
+/// Lets a further node with three log directories join.
+fn add_node(cluster: &mut Cluster, arguments: &[&str]) -> Node<()> {
+    let dirs = Dirs::new();
+    cluster.add(dirs.config(&NAMES, arguments));
+    Node { client: cluster.nodes.last().unwrap().connect(), broker: (), dirs }
 }
 
 #[test]
@@ -418,11 +420,11 @@ fn drain_empties_a_log_directory_that_can_then_be_removed() {
 
 #[test]
 fn the_shards_spread_reassigned_replicas_over_the_open_directories() {
-    let mut first = Node::start(Dirs::new(), &[]);
+    let mut cluster = Cluster::default();
+    let mut first = add_node(&mut cluster, &[]);
     first.client.create_topic("t", 8, &[]);
-    let address = first.broker.address.to_string();
-    let mut second = Node::start(Dirs::new(), &["--join", &address]);
-    wait_until("both nodes serve", || first.client.metadata().unwrap().brokers.len() == 2);
+    let address = cluster.node(1).address.to_string();
+    let mut second = add_node(&mut cluster, &[]);
     let cordoned = second.dirs.path("a").display().to_string();
     second.client.set_configs(Resource::Broker("2"), &[(CORDONED, Some(&cordoned))]);
 
@@ -432,29 +434,24 @@ fn the_shards_spread_reassigned_replicas_over_the_open_directories() {
     assert!(output.status.success(), "{output:?}");
 
     let count = |dir| second.directories().iter().filter(|name| name.starts_with(dir)).count();
-    wait_until("each open directory has half", || NAMES.map(count) == [0, 4, 4]);
+    wait_until_eq("the number of replicas in each directory", [0, 4, 4], || NAMES.map(count));
     let owned =
-        |shard| second.broker.sample(&format!("millrace_shard_partitions{{shard=\"{shard}\"}}"));
+        |shard| cluster.node(2).sample(&format!("millrace_shard_partitions{{shard=\"{shard}\"}}"));
     assert_eq!([0, 1].map(owned), [4, 4]);
 }
 
 #[test]
 fn the_controller_of_a_cluster_learns_of_moves_and_cordons() {
-    let mut first = Node::start(Dirs::new(), &[]);
-    let address = first.broker.address;
-    let [mut second, mut third] =
-        [(); 2].map(|()| Node::start(Dirs::new(), &["--join", &address.to_string()]));
-    first.await_three_voters();
-    wait_until("all nodes serve", || first.client.metadata().unwrap().brokers.len() == 3);
+    let mut cluster = Cluster::default();
+    let [mut first, mut second, mut third] = [(); 3].map(|()| add_node(&mut cluster, &[]));
 
-    replicas::create(address, &[2, 1]);
-    replicas::await_state(third.broker.address, 2, 2);
-    assert_eq!(third.move_to("b", replicas::TOPIC), ErrorCode::ReplicaNotAvailable);
+    cluster.client().create_topic_on(PLACED, &[2, 1], &[]);
+    assert_eq!(third.move_to("b", PLACED), ErrorCode::ReplicaNotAvailable);
 
     for dir in ["b", "c"] {
-        replicas::produce(second.broker.address, &batch(ProducerStamp::default(), ["x"; 5]));
+        cluster.client().append(PLACED, &batch(ProducerStamp::default(), ["x"; 5]));
         for node in [&mut first, &mut second] {
-            assert_eq!(node.move_to(dir, replicas::TOPIC), ErrorCode::None);
+            assert_eq!(node.move_to(dir, PLACED), ErrorCode::None);
             node.await_only(&format!("{dir}/placed-0"));
         }
     }
@@ -466,11 +463,11 @@ fn the_controller_of_a_cluster_learns_of_moves_and_cordons() {
     assert_eq!(first.try_create(3, None), ErrorCode::InvalidReplicationFactor.code());
 
     first.throttle(Some("0"));
-    assert_eq!(first.move_to("a", replicas::TOPIC), ErrorCode::None);
+    assert_eq!(first.move_to("a", PLACED), ErrorCode::None);
     // The leader changes only if the controller knows that the replica is in the lost directory.
     std::fs::rename(second.dirs.path("c"), second.dirs.path("unmounted")).unwrap();
-    replicas::await_state(address, 1, 1);
-    wait_until("the new leader has all records", || first.high_watermark(replicas::TOPIC) == 10);
+    cluster.client().await_state(PLACED, 1, 1);
+    wait_until_eq("the new leader's high watermark", 10, || first.high_watermark(PLACED));
 
     // KAFKA-8001 and KAFKA-20961: an election stalled a move, and an epoch without records was lost.
     first.throttle(None);
@@ -487,35 +484,30 @@ fn a_copy_drops_what_the_replica_truncates_during_the_move() {
         "--set=broker.heartbeat.interval.ms=300",
         "--set=unclean.leader.election.enable=true",
     ];
-    let mut first = Node::start(Dirs::new(), &settings);
-    let address = first.broker.address;
-    let seed = address.to_string();
-    let [mut mover, other] =
-        [(); 2].map(|()| Node::start(Dirs::new(), &[&["--join", &seed], &settings[..]].concat()));
-    first.await_three_voters();
-    wait_until("all nodes serve", || first.client.metadata().unwrap().brokers.len() == 3);
+    let mut cluster = Cluster::default();
+    let [mut first, mut mover, _other] = [(); 3].map(|()| add_node(&mut cluster, &settings));
 
     // The broker remembers the directory for the partition that is created next.
-    mover.move_to("a", replicas::TOPIC);
-    replicas::create(address, &[2, 3]);
+    mover.move_to("a", PLACED);
+    cluster.client().create_topic_on(PLACED, &[2, 3], &[]);
     first.throttle(Some("10000"));
-    other.broker.signal("STOP");
-    replicas::await_state(address, 2, 1);
-    replicas::produce(mover.broker.address, &batch(ProducerStamp::default(), ["lost"]));
+    cluster.node_mut(3).pause();
+    cluster.client().await_state(PLACED, 2, 1);
+    cluster.client().append(PLACED, &batch(ProducerStamp::default(), ["lost"]));
 
     // This file is copied last, and keeps the first pass from ending.
     std::fs::write(mover.dirs.path("a/placed-0/zeros"), vec![0; 2_000_000]).unwrap();
-    assert_eq!(mover.move_to("b", replicas::TOPIC), ErrorCode::None);
+    assert_eq!(mover.move_to("b", PLACED), ErrorCode::None);
     mover.await_copy_in("b");
     let copy = mover.dirs.path(&mover.directories()[1]);
     wait_until("the segment is copied", || copy.join("zeros").exists());
 
-    mover.broker.signal("STOP");
-    other.broker.signal("CONT");
-    replicas::await_state(address, 3, 1);
-    replicas::produce(other.broker.address, &batch(ProducerStamp::default(), ["kept"]));
-    mover.broker.signal("CONT");
-    replicas::await_state(address, 3, 2);
+    cluster.node_mut(2).pause();
+    cluster.node_mut(3).resume();
+    cluster.client().await_state(PLACED, 3, 1);
+    cluster.client().append(PLACED, &batch(ProducerStamp::default(), ["kept"]));
+    cluster.node_mut(2).resume();
+    cluster.client().await_state(PLACED, 3, 2);
 
     first.throttle(None);
     mover.await_only("b/placed-0");

@@ -26,13 +26,13 @@ use millrace_net::messages::metadata::MetadataRequest;
 use millrace_net::messages::produce::ProduceRequest;
 use tempfile::TempDir;
 
-use crate::support::replicas::{self, TOPIC};
 use crate::support::{
-    Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, batch, fetch_request, now_ms,
-    produce_request, wait_until,
+    Broker, Cluster, Connection, FETCH_VERSION, PLACED as TOPIC, PRODUCE_VERSION, PartitionState,
+    Resource, batch, fetch_request, now_ms, produce_request, wait_until,
 };
 
 const MIB: u64 = 1 << 20;
+const MEMORY: &str = "--set=millrace.memory.bytes=134217728";
 
 /// A node that sizes its buffers for 128 MiB, which gives it 16 MiB for requests.
 struct Node {
@@ -53,8 +53,7 @@ impl Node {
 
     fn with_environment(variables: &[(&str, &str)], arguments: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let memory = ["--set", "millrace.memory.bytes=134217728"];
-        let arguments = [&memory, arguments].concat();
+        let arguments = [&[MEMORY], arguments].concat();
         let broker = Broker::start_with_environment(variables, directory.path(), &arguments);
         Self { broker, _directory: directory }
     }
@@ -107,13 +106,11 @@ impl Node {
 }
 
 /// Starts a cluster whose first node leads a replicated partition with one record.
-fn three_nodes() -> [Node; 3] {
-    let first = Node::start(&["--shards", "2"]);
-    let join = ["--join", &first.broker.address.to_string()];
-    let nodes = [first, Node::start(&join), Node::start(&join)];
-    replicas::create(nodes[0].broker.address, &[1, 2, 3]);
-    replicas::produce(nodes[0].broker.address, &plain(1));
-    nodes
+fn three_nodes() -> Cluster {
+    let cluster = Cluster::start_with(3, &[MEMORY, "--shards", "2"]);
+    cluster.client().create_topic_on(TOPIC, &[1, 2, 3], &[]);
+    cluster.client().append(TOPIC, &plain(1));
+    cluster
 }
 
 fn plain(bytes: usize) -> Bytes {
@@ -143,9 +140,10 @@ fn acknowledged(connection: &mut Connection) -> i64 {
 
 #[test]
 fn producers_that_exceed_every_budget_do_not_stop_replication() {
-    let nodes = three_nodes();
-    let leader = &nodes[0];
-    let before = leader.high_watermark();
+    let cluster = three_nodes();
+    let leader = cluster.node(1);
+    let high_watermark = || leader.connect().fetch(TOPIC, 0, 0).unwrap().high_watermark;
+    let before = high_watermark();
     let request = produce(plain(1_000_000));
 
     std::thread::scope(|scope| {
@@ -158,16 +156,16 @@ fn producers_that_exceed_every_budget_do_not_stop_replication() {
         }
     });
 
-    assert_eq!(leader.high_watermark(), before + 100);
-    assert_eq!(replicas::state(leader.broker.address), Some((1, 3)));
-    assert!(leader.backpressure("in_flight_requests") > 0);
-    leader.broker.wait_for_log("applying backpressure: requests arrive faster");
+    assert_eq!(high_watermark(), before + 100);
+    assert_eq!(leader.client().state(TOPIC, 0), Some(PartitionState { leader: 1, in_sync: 3 }));
+    assert!(leader.sample(r#"millrace_backpressure_total{resource="in_flight_requests"}"#) > 0);
+    leader.wait_for_log("applying backpressure: requests arrive faster");
 }
 
 #[test]
 fn a_default_request_quota_throttles_no_node() {
-    let nodes = three_nodes();
-    let leader = &nodes[0];
+    let cluster = three_nodes();
+    let leader = cluster.node(1);
     let entry = |entity_name: Option<&str>, value| EntryData {
         entity: vec![EntityData {
             entity_type: "client-id".to_owned(),
@@ -182,14 +180,14 @@ fn a_default_request_quota_throttles_no_node() {
         .request(&AlterClientQuotasRequest { entries, validate_only: false }, 1)
         .unwrap();
 
-    let mut other = Connection::open_as(leader.broker.address, "other").unwrap();
+    let mut other = Connection::open_as(leader.address, "other").unwrap();
     wait_until("a client is throttled", || other.metadata().unwrap().throttle_time_ms > 0);
     for _ in 0..50 {
-        replicas::produce(leader.broker.address, &plain(1));
+        leader.client().append(TOPIC, &plain(1));
     }
 
     // Only the first request, with which a node identifies itself, can be throttled.
-    let throttled = leader.broker.metric("millrace_requests_throttled_total");
+    let throttled = leader.metric("millrace_requests_throttled_total");
     assert!(throttled < 25, "{throttled} requests were throttled");
 }
 
@@ -335,7 +333,7 @@ fn queued_socket_bytes(address: SocketAddr) -> u64 {
 fn stalled_consumers_hold_little_socket_memory() {
     let node = Node::with_topic("2", 1);
     for _ in 0..6 {
-        replicas::produce(node.broker.address, &plain(1_000_000));
+        node.connect().append_with_retries(TOPIC, 0, &plain(1_000_000));
     }
 
     let frame = request_frame(&fetch_request(TOPIC, &[0], 0, 0), FETCH_VERSION, 0, None);

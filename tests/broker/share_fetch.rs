@@ -27,12 +27,14 @@ use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRe
 use millrace_wire::{PartitionId, Uuid};
 
 use crate::support::{
-    Broker, Connection, Resource, batch, now_ms, replicas, wait_until, with_settings,
+    Broker, Cluster, Connection, NodeConfig, PLACED, Resource, batch, now_ms, wait_until,
+    with_settings,
 };
 
 pub(crate) const GROUP: &str = "workers";
 const GROUP_CONFIG: Resource<'_> = Resource::Group(GROUP);
 const TOPIC: &str = "jobs";
+const ARGUMENTS: [&str; 2] = ["--shards=2", "--set=share.coordinator.state.topic.num.partitions=1"];
 
 pub(crate) fn initialization(
     topic_id: Uuid,
@@ -79,16 +81,9 @@ fn initialize(admin: &mut Connection, topic: &str, partitions: i32, start_offset
 }
 
 fn start(dir: &Path, settings: &[&str]) -> (Broker, Connection) {
-    let settings = [settings, &["share.coordinator.state.topic.num.partitions=1"]].concat();
-    let broker = Broker::start(dir, &with_settings(&["--shards", "2"], &settings));
+    let broker = Broker::start(dir, &with_settings(&ARGUMENTS, settings));
     let admin = broker.connect();
     (broker, admin)
-}
-
-/// Starts broker 2.
-fn join(dir: &Path, first: &Broker) -> Broker {
-    let address = first.address.to_string();
-    Broker::start(dir, &["--shards", "1", "--admin", "", "--set", "node.id=2", "--join", &address])
 }
 
 fn produce(admin: &mut Connection, partition: i32, count: usize, size: usize) {
@@ -360,17 +355,18 @@ fn a_state_that_is_ahead_of_the_log_does_not_hide_new_records() {
 
 #[test]
 fn a_fenced_leader_stops_delivering_although_nothing_is_acknowledged() {
-    let dir = tempfile::tempdir().unwrap();
-    let (broker, mut admin) = start(&dir.path().join("1"), &[]);
+    let mut cluster = Cluster::start_with(1, &ARGUMENTS);
+    let mut admin = cluster.node(1).connect();
     // This puts the share coordinator on the first broker.
     create_queue(&mut admin, 1, 0);
-    let _second = join(&dir.path().join("2"), &broker);
-    replicas::create(broker.address, &[1, 2]);
-    let topic_id = initialize(&mut admin, replicas::TOPIC, 1, 0);
+    cluster.add(NodeConfig::new(&["--shards=1"]));
+    cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
+    let broker = cluster.node(1);
+    let topic_id = initialize(&mut admin, PLACED, 1, 0);
 
     let records = batch(ProducerStamp::default(), vec![vec![b'x']; 2_000]);
-    admin.produce(replicas::TOPIC, 0, records).unwrap();
-    let mut worker = Worker::new(&broker, "a", topic_id, 1);
+    admin.produce(PLACED, 0, records).unwrap();
+    let mut worker = Worker::new(broker, "a", topic_id, 1);
     worker.session.max_records = 1;
     worker.session.is_record_limit = true;
     assert_eq!(worker.fetch(), [(0, 0, 1)]);
@@ -503,30 +499,28 @@ fn rejected_and_exhausted_records_go_to_a_dead_letter_topic_that_permits_it() {
 
 #[test]
 fn a_dead_letter_reaches_a_topic_on_another_broker() {
-    let dir = tempfile::tempdir().unwrap();
-    let (broker, mut admin) =
-        start(&dir.path().join("1"), &["errors.deadletterqueue.topic.name.prefix="]);
+    let arguments = with_settings(&ARGUMENTS, &["errors.deadletterqueue.topic.name.prefix="]);
+    let mut cluster = Cluster::start_with(1, &arguments);
+    let mut admin = cluster.node(1).connect();
     let topic = create_queue(&mut admin, 1, 0);
     enable_dead_letters(&mut admin);
 
-    let second = join(&dir.path().join("2"), &broker);
-    replicas::create(broker.address, &[2]);
+    cluster.add(NodeConfig::new(&["--shards=1"]));
+    cluster.client().create_topic_on(PLACED, &[2], &[]);
+    let broker = cluster.node(1);
     admin.set_configs(
-        Resource::Topic(replicas::TOPIC),
+        Resource::Topic(PLACED),
         &[("errors.deadletterqueue.group.enable", Some("true"))],
     );
-    admin
-        .set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some(replicas::TOPIC))]);
+    admin.set_configs(GROUP_CONFIG, &[("errors.deadletterqueue.topic.name", Some(PLACED))]);
 
     produce(&mut admin, 0, 5, 10);
-    let mut worker = Worker::new(&broker, "a", topic, 1);
+    let mut worker = Worker::new(broker, "a", topic, 1);
     worker.fetch();
     worker.ack(0..5, Reject);
 
-    wait_until("the dead letters are written", || {
-        broker.metric("millrace_share_dead_letters_total") == 5
-    });
-    assert_eq!(second.connect().fetch(replicas::TOPIC, 0, 0).unwrap().high_watermark, 5);
+    broker.await_metric("millrace_share_dead_letters_total", 5);
+    assert_eq!(cluster.node(2).connect().fetch(PLACED, 0, 0).unwrap().high_watermark, 5);
 }
 
 #[test]

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use millrace_engine::ProducerStamp;
 
 use crate::support::{
-    Broker, Filesystem, Link, MILLRACE, Network, Speed, Volume, batch, has_io_uring, replicas,
-    wait_until,
+    Broker, Cluster, Filesystem, Link, Network, NodeConfig, PLACED, PartitionState, Speed, Volume,
+    batch, has_io_uring, wait_until,
 };
 
 const SLOW: Speed =
@@ -77,31 +77,27 @@ fn saturated_disks_change_neither_the_leader_nor_the_isr() {
         (0..3).map(|_| volume_with_dirty_limit(Filesystem::Ext4)).collect();
     let Some(volumes) = volumes else { return };
     let Some(network) = Network::create(3, Link::with_delay(Duration::ZERO)) else { return };
-    let directories: Vec<_> = volumes.iter().map(|volume| volume.path().join("data")).collect();
-    let brokers = network.start_cluster(MILLRACE, &directories, &["--shards", "1"]);
-
-    let address = brokers[0].address;
-    let mut nodes = brokers[0].connect().metadata().unwrap().brokers;
-    nodes.sort_by_key(|node| node.host != address.ip().to_string());
-    let ids: Vec<i32> = nodes.iter().map(|node| node.node_id).collect();
-    replicas::create(address, &ids);
-    replicas::await_state(address, ids[0], 3);
+    let config =
+        |volume: &Volume| NodeConfig::new(&["--shards", "1"]).in_dir(&volume.path().join("data"));
+    let cluster = Cluster::on_hosts(&network, volumes.iter().map(config));
+    let client = cluster.client();
+    client.create_topic_on(PLACED, &[1, 2, 3], &[]);
 
     for volume in &volumes {
         volume.set_speed(Speed { bytes_per_second: 2_000_000, ..SLOW });
     }
     wait_until("many writes have waited for a disk", || {
         for _ in 0..5 {
-            replicas::produce(address, &records());
+            client.append(PLACED, &records());
         }
-        assert_eq!(replicas::state(address), Some((ids[0], 3)));
-        brokers.iter().any(|broker| broker.sample(DISK_BACKPRESSURE) >= 20)
+        assert_eq!(client.state(PLACED, 0), Some(PartitionState { leader: 1, in_sync: 3 }));
+        cluster.running().any(|node| node.sample(DISK_BACKPRESSURE) >= 20)
     });
 
     for volume in &volumes {
         volume.set_speed(Speed::UNLIMITED);
     }
-    assert!(!brokers.iter().any(|broker| broker.has_logged("is stalled")));
+    assert!(!cluster.has_logged("is stalled"));
 }
 
 #[test]

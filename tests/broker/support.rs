@@ -1,19 +1,20 @@
-//! Shared test support: the broker as a child process, its volumes and hosts, a blocking client, and
-//! waits for conditions.
+//! Shared test support: the broker as a child process, clusters, volumes and hosts, a blocking client,
+//! and waits for conditions.
 
 mod batches;
 mod broker;
 mod client;
+mod cluster;
 mod network;
 mod ports;
 mod process;
-pub(crate) mod replicas;
 mod sandbox;
 mod volume;
+mod wait;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(crate) use self::batches::{HEADER_BYTES, batch, batch_with_body, single_record, update_crc};
 pub(crate) use self::broker::{Broker, admin_get, metrics, read_addresses, with_settings};
@@ -21,54 +22,18 @@ pub(crate) use self::client::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, fetch_request, produce_request,
     read_frame,
 };
+pub(crate) use self::cluster::{
+    Client, Cluster, Node, NodeConfig, PLACED, PartitionState, await_formed, concurrently,
+    has_open_replica,
+};
 pub(crate) use self::network::{Link, Network};
 pub(crate) use self::ports::{ANY_PORT, reserve_address, start_closing_server};
 pub(crate) use self::process::{MILLRACE, Process};
 pub(crate) use self::sandbox::{new_boot, require_programs, run};
 pub(crate) use self::volume::{Filesystem, Speed, Volume};
-
-/// How long a test waits for something that must happen. Only a failing test waits this long.
-pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Calls `poll` until it returns a value. Panics with `description` after [`TIMEOUT`].
-#[track_caller]
-pub(crate) fn wait_for<T>(description: &str, poll: impl FnMut() -> Option<T>) -> T {
-    poll_with_pauses(description, |_| POLL_INTERVAL, poll)
-}
-
-/// Like [`wait_until`], with growing pauses. It suits a condition that gives the broker more work at
-/// each poll, which a slow broker would otherwise never finish.
-#[track_caller]
-pub(crate) fn wait_with_backoff(description: &str, mut condition: impl FnMut() -> bool) {
-    poll_with_pauses(
-        description,
-        |elapsed| POLL_INTERVAL + elapsed / 8,
-        || condition().then_some(()),
-    );
-}
-
-#[track_caller]
-fn poll_with_pauses<T>(
-    description: &str,
-    pause_after: fn(Duration) -> Duration,
-    mut poll: impl FnMut() -> Option<T>,
-) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(value) = poll() {
-            return value;
-        }
-        assert!(started.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {description}");
-        std::thread::sleep(pause_after(started.elapsed()));
-    }
-}
-
-/// Polls until `condition` holds. Panics with `description` after [`TIMEOUT`].
-#[track_caller]
-pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    wait_for(description, || condition().then_some(()));
-}
+pub(crate) use self::wait::{
+    TIMEOUT, wait_for, wait_for_value, wait_until, wait_until_eq, wait_with_backoff,
+};
 
 /// Sets a stop flag when dropped, so that a failed assertion does not leave a test waiting for its threads.
 pub(crate) struct SetOnDrop<'a>(pub(crate) &'a AtomicBool);

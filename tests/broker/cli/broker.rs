@@ -8,7 +8,10 @@ use std::process::{Child, Command, Output, Stdio};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::{ANY_PORT, Broker, Connection, MILLRACE, TIMEOUT, wait_for, wait_until};
+use crate::support::{
+    ANY_PORT, Broker, Connection, MILLRACE, TIMEOUT, await_formed, wait_for, wait_for_value,
+    wait_until, wait_until_eq,
+};
 
 /// A [`Broker`] that can be restarted in place. Its addresses are text, as commands take them.
 pub(crate) struct CliBroker {
@@ -52,20 +55,19 @@ impl CliBroker {
         ])
     }
 
-    /// Starts the nodes 1 to 3, and waits until all of them vote and serve.
+    /// Starts the nodes 1 to 3, with the same promise as [`crate::support::Cluster`].
     pub(crate) fn cluster(arguments: &[&str]) -> [Self; 3] {
         let first = Self::start_with(&[&["--shards=1"], arguments].concat());
         let [second, third] = [(); 2].map(|()| {
             Self::start_with(&[&["--shards=1", "--join", &first.listen], arguments].concat())
         });
 
-        for node in [&second, &third] {
-            node.wait_ready();
-        }
-        wait_until("all vote", || {
-            first.admin_get("/insync").0.contains("200")
-                && first.findings("").iter().all(|check| check.starts_with("default-"))
-        });
+        await_formed([&first, &second, &third].map(|node| &node.process));
+        wait_for_value(
+            "doctor finds only defaults",
+            || first.findings(""),
+            |checks| checks.iter().all(|check| check.starts_with("default-")),
+        );
         [first, second, third]
     }
 
@@ -182,7 +184,7 @@ impl CliBroker {
     /// Waits until a metric has this value, or with `None` until it is absent.
     #[track_caller]
     pub(crate) fn await_metric(&self, name: &str, value: Option<f64>) {
-        wait_until(&format!("{name} is {value:?}"), || self.metric(name) == value);
+        wait_until_eq(name, value, || self.metric(name));
     }
 }
 

@@ -8,10 +8,9 @@ use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 
-use super::Nodes;
-use crate::support::replicas::{TOPIC, await_state, create, produce};
 use crate::support::{
-    Broker, Connection, MILLRACE, Resource, batch, fetch_request, wait_for, wait_until,
+    Cluster, Connection, MILLRACE, NodeConfig, PLACED, Resource, batch, fetch_request, wait_for,
+    wait_until_eq,
 };
 
 const CONSUMER: i32 = -1;
@@ -29,7 +28,7 @@ fn list(
     current_leader_epoch: i32,
 ) -> Result<(i64, i32), ErrorCode> {
     let partition = ListOffsetsPartition { partition_index: 0, current_leader_epoch, timestamp };
-    let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions: vec![partition] }];
+    let topics = vec![ListOffsetsTopic { name: PLACED.to_owned(), partitions: vec![partition] }];
     let request = ListOffsetsRequest { replica_id, topics, ..Default::default() };
 
     let listed = node.request(&request, 8).unwrap().topics.remove(0).partitions.remove(0);
@@ -41,23 +40,22 @@ fn list(
 
 #[test]
 fn list_offsets_reports_and_checks_epochs_on_leaders_and_followers() {
-    let mut nodes = Nodes::start(3);
-    nodes.await_voters(3);
-    create(nodes.addresses[0], &[3, 2, 1]);
-    produce(nodes.addresses[2], &batch(ProducerStamp::default(), ["first epoch"]));
-    assert!(nodes.take(2).stop());
-    await_state(nodes.addresses[0], 2, 2);
+    let mut cluster = Cluster::start(3);
+    cluster.client().create_topic_on(PLACED, &[3, 2, 1], &[]);
+    cluster.client().append(PLACED, &batch(ProducerStamp::default(), ["first epoch"]));
+    cluster.node_mut(3).stop();
+    cluster.client().await_state(PLACED, 2, 2);
 
-    let leader = &mut Connection::open(nodes.addresses[1]).unwrap();
-    let follower = &mut Connection::open(nodes.addresses[0]).unwrap();
+    let leader = &mut cluster.node(2).connect();
+    let follower = &mut cluster.node(1).connect();
     let (end, epoch) = wait_for("the leader serves", || list(leader, CONSUMER, LATEST, -1).ok());
     assert!(end == 1 && epoch > 0);
-    wait_until("the follower serves", || list(follower, DEBUGGER, LATEST, -1) == Ok((1, epoch)));
+    wait_until_eq("the follower's end", Ok((1, epoch)), || list(follower, DEBUGGER, LATEST, -1));
 
     for timestamp in [0, EARLIEST, EARLIEST_LOCAL, MAX_TIMESTAMP] {
         assert_eq!(list(leader, CONSUMER, timestamp, epoch), Ok((0, 0)), "{timestamp}");
-        wait_until("the follower agrees", || {
-            list(follower, DEBUGGER, timestamp, epoch) == Ok((0, 0))
+        wait_until_eq("the follower's offset", Ok((0, 0)), || {
+            list(follower, DEBUGGER, timestamp, epoch)
         });
     }
     for sender in [CONSUMER, 3] {
@@ -75,33 +73,31 @@ fn list_offsets_reports_and_checks_epochs_on_leaders_and_followers() {
 #[test]
 fn joined_nodes_share_min_isr_and_uncordon_each_other() {
     const MIN_ISR: &str = "min.insync.replicas";
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let first = Broker::start(dirs[0].path(), &["--set", "min.insync.replicas=2"]);
-    let address = first.address.to_string();
-    let second =
-        Broker::start(dirs[1].path(), &["--join", &address, "--set", "min.insync.replicas=1"]);
+    let settings = ["--set=min.insync.replicas=2", "--set=min.insync.replicas=1"];
+    let mut cluster = Cluster::of(settings.map(|setting| NodeConfig::new(&[setting])));
+    let address = cluster.node(1).address.to_string();
     let run = |line: &str| {
         let mut command = Command::new(MILLRACE);
         let output = command.args(line.split(' ')).args(["-b", &address]).output().unwrap();
         String::from_utf8(output.stderr).unwrap()
     };
 
-    wait_until("both serve", || first.connect().metadata().unwrap().brokers.len() == 2);
-    create(first.address, &[2, 1]);
-    await_state(second.address, 2, 2);
-    let mut client = second.connect();
-    assert_eq!(client.config_value(Resource::Topic(TOPIC), MIN_ISR).as_deref(), Some("2"));
-    second.wait_for_log("min.insync.replicas is overridden");
+    cluster.client().create_topic_on(PLACED, &[2, 1], &[]);
+    let mut client = cluster.node(2).connect();
+    assert_eq!(client.config_value(Resource::Topic(PLACED), MIN_ISR).as_deref(), Some("2"));
+    cluster.node(2).wait_for_log("min.insync.replicas is overridden");
 
-    let produce = format!("produce auto -f {}/meta.properties", dirs[0].path().display());
+    let produce = format!("produce auto -f {}/meta.properties", cluster.node(1).dir().display());
     assert!(run(&produce).contains("one replica"));
     assert_eq!(run(&produce), "");
     assert!(run("topic create default").contains("one replica"));
     assert_eq!(run("topic create chosen --replication-factor 1"), "");
 
     client.set_configs(Resource::Broker("2"), &[("cordoned.log.dirs", Some("*"))]);
-    assert!(second.stop());
-    wait_until("broker 2 is fenced", || first.connect().metadata().unwrap().brokers.len() == 1);
+    cluster.node_mut(2).stop();
+    wait_until_eq("the number of live brokers", 1, || {
+        cluster.node(1).connect().metadata().unwrap().brokers.len()
+    });
     assert_eq!(run("config set --broker 2 cordoned.log.dirs=*"), "");
     assert_eq!(run("config delete --broker 2 cordoned.log.dirs"), "");
     assert!(run("config set --broker 2 cordoned.log.dirs=*").contains("INVALID_CONFIG"));
@@ -109,22 +105,20 @@ fn joined_nodes_share_min_isr_and_uncordon_each_other() {
 
 #[test]
 fn negative_replica_ids_read_only_committed_records() {
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let leader = Broker::start(dirs[0].path(), &["--set", "min.insync.replicas=2"]);
+    let mut cluster = Cluster::start_with(2, &["--set", "min.insync.replicas=2"]);
+    cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
+    cluster.node_mut(2).stop();
+    cluster.client().await_state(PLACED, 1, 1);
+    let leader = cluster.node(1);
     let address = leader.address.to_string();
-    let follower = Broker::start(dirs[1].path(), &["--join", &address]);
-    wait_until("both serve", || leader.connect().metadata().unwrap().brokers.len() == 2);
-    create(leader.address, &[1, 2]);
-    assert!(follower.stop());
-    await_state(leader.address, 1, 1);
 
     // The high watermark does not advance while the ISR is too small.
     let mut producer = Command::new(MILLRACE);
-    producer.args(["produce", TOPIC, "--acks", "1", "-b", &address, "-f"]);
-    assert!(producer.arg(dirs[0].path().join("meta.properties")).status().unwrap().success());
+    producer.args(["produce", PLACED, "--acks", "1", "-b", &address, "-f"]);
+    assert!(producer.arg(leader.dir().join("meta.properties")).status().unwrap().success());
 
     for replica_id in [CONSUMER, DEBUGGER, i32::MIN] {
-        let mut request = fetch_request(TOPIC, &[0], 0, 0);
+        let mut request = fetch_request(PLACED, &[0], 0, 0);
         request.replica_id = replica_id;
         let response = leader.connect().request(&request, 12).unwrap();
         let partition = &response.responses[0].partitions[0];

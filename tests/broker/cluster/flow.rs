@@ -10,23 +10,21 @@ use millrace_net::messages::create_partitions::{
 };
 use millrace_net::messages::produce::ProduceRequest;
 
-use crate::support::replicas::{self, TOPIC};
 use crate::support::{
-    Broker, Link, MILLRACE, Network, PRODUCE_VERSION, batch, produce_request, with_settings,
+    Cluster, Link, Network, NodeConfig, PLACED, PRODUCE_VERSION, batch, produce_request,
+    with_settings,
 };
 
 #[test]
 fn leader_stays_a_few_seconds_ahead_of_a_slow_follower() {
     let Some(network) = Network::create(2, Link::with_delay(Duration::ZERO)) else { return };
-    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let leader = network.hosts[0].start_broker(MILLRACE, directories[0].path(), &[]);
-    let join = ["--join", &leader.address.to_string()];
-    let _follower = network.hosts[1].start_broker(MILLRACE, directories[1].path(), &join);
-    replicas::create(leader.address, &[1, 2]);
+    let cluster = Cluster::of(network.hosts.iter().map(|host| NodeConfig::new(&[]).on_host(host)));
+    cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
+    let leader = cluster.node(1);
 
     let thin = Link { delay: Duration::from_millis(5), bytes_per_second: 1_000_000 };
     network.set_link(&network.hosts[0], &network.hosts[1], thin);
-    let request = produce_request(TOPIC, 0, batch(ProducerStamp::default(), [vec![7; 500_000]]));
+    let request = produce_request(PLACED, 0, batch(ProducerStamp::default(), [vec![7; 500_000]]));
     let frames = request_frame(&request, PRODUCE_VERSION, 0, None).repeat(60);
 
     let mut connection = leader.connect();
@@ -56,31 +54,27 @@ fn follower_ends_its_long_poll_for_a_further_partition() {
         "replica.socket.timeout.ms=600000",
         "millrace.shards=1",
     ];
-    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let leader = Broker::start(directories[0].path(), &with_settings(&[], &settings));
-    let join = ["--join", &leader.address.to_string()];
-    let _follower = Broker::start(directories[1].path(), &with_settings(&join, &settings));
+    let cluster = Cluster::start_with(2, &with_settings(&[], &settings));
 
     let records = batch(ProducerStamp::default(), ["record"]);
-    replicas::create(leader.address, &[1, 2]);
-    replicas::produce(leader.address, &records);
+    cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
+    cluster.client().append(PLACED, &records);
 
     let assignments = Some(vec![CreatePartitionsAssignment { broker_ids: vec![1, 2] }]);
-    let topics = vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 2, assignments }];
-    let mut connection = leader.connect();
+    let topics = vec![CreatePartitionsTopic { name: PLACED.to_owned(), count: 2, assignments }];
+    let mut connection = cluster.node(1).connect();
     let request = CreatePartitionsRequest { topics, timeout_ms: 30_000, validate_only: false };
     assert_eq!(connection.request(&request, 2).unwrap().results[0].error_code, 0);
 
-    connection.append_with_retries(TOPIC, 1, &records);
+    connection.append_with_retries(PLACED, 1, &records);
 }
 
 #[test]
 fn connection_of_a_distant_client_is_paced() {
     let link = Link::with_delay(Duration::from_millis(5));
     let Some(network) = Network::create(1, link) else { return };
-    let directory = tempfile::tempdir().unwrap();
-    let broker = network.hosts[0].start_broker(MILLRACE, directory.path(), &[]);
-    let mut connection = broker.connect();
+    let cluster = Cluster::of([NodeConfig::new(&[]).on_host(&network.hosts[0])]);
+    let mut connection = cluster.node(1).connect();
     connection.metadata().unwrap();
 
     // `ss` appends the maximum pacing rate to the current one only if it is set.

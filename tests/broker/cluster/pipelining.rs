@@ -7,8 +7,8 @@ use millrace_net::ErrorCode::{
     self, NotEnoughReplicas, NotLeaderOrFollower, OutOfOrderSequenceNumber,
 };
 
-use super::{NODES, Nodes, TOPIC, create_topic, leader_and_isr_size};
-use crate::support::{Connection, Resource, batch, wait_for, wait_until};
+use super::{TOPIC, start_with_topic};
+use crate::support::{Cluster, Connection, Resource, batch, wait_until_eq};
 
 /// The producer under test.
 const PIPELINING: i64 = 1;
@@ -27,31 +27,27 @@ fn send(node: SocketAddr, producer: i64, base_sequence: i32) -> i16 {
     produce(node, producer, base_sequence).0
 }
 
-/// Kills the leader, and returns its successor.
-pub(super) fn fail_over(nodes: &mut Nodes, leader: usize) -> SocketAddr {
-    nodes.take(leader).kill();
-    wait_for("a new leader", || {
-        let mut survivors = nodes.up.iter().flatten().map(|broker| broker.address);
-        survivors.find(|node| send(*node, PROBE, 0) == 0)
-    })
+/// Kills the leader, and returns its successor once that accepts writes.
+pub(super) fn fail_over(cluster: &mut Cluster) -> SocketAddr {
+    cluster.leader_of(TOPIC, 0).kill();
+    let successor = cluster.leader_of(TOPIC, 0).address;
+    await_response(successor, ErrorCode::None);
+    successor
 }
 
 fn await_response(node: SocketAddr, error: ErrorCode) {
-    wait_until(error.name(), || send(node, PROBE, 0) == error.code());
+    wait_until_eq("the error code of a write", error.code(), || send(node, PROBE, 0));
 }
 
-/// Starts a cluster that has stored sequence 0, and returns it with the index of the leader.
-pub(super) fn start() -> (Nodes, usize) {
-    let nodes = Nodes::start(NODES);
-    nodes.await_voters(NODES);
-    create_topic(nodes.addresses[0]);
+/// Starts a cluster that has stored sequence 0, and returns it with the id of the leader.
+pub(super) fn start() -> (Cluster, i32) {
+    let mut cluster = start_with_topic();
+    let leader = cluster.leader_of(TOPIC, 0);
+    await_response(leader.address, ErrorCode::None);
+    assert_eq!(send(leader.address, PIPELINING, 0), 0);
 
-    let (leader, _) = wait_for("a leader", || leader_and_isr_size(&nodes.addresses, TOPIC, 0));
-    await_response(leader, ErrorCode::None);
-    assert_eq!(send(leader, PIPELINING, 0), 0);
-
-    let index = nodes.addresses.iter().position(|address| *address == leader).unwrap();
-    (nodes, index)
+    let id = leader.id();
+    (cluster, id)
 }
 
 /// Checks the responses of a working leader that has rejected sequence 1 with `error`.
@@ -69,31 +65,29 @@ fn assert_later_batches_are_retried(leader: SocketAddr, error: ErrorCode) {
 
 #[test]
 fn batches_in_flight_are_retried_when_a_follower_becomes_the_leader() {
-    let (mut nodes, leader) = start();
-    let mut followers = nodes.addresses.clone();
-    followers.remove(leader);
-    for follower in &followers {
-        assert_eq!(send(*follower, PIPELINING, 1), NotLeaderOrFollower.code());
+    let (mut cluster, leader) = start();
+    for follower in cluster.running().filter(|node| node.id() != leader) {
+        assert_eq!(send(follower.address, PIPELINING, 1), NotLeaderOrFollower.code());
     }
 
-    let successor = fail_over(&mut nodes, leader);
+    let successor = fail_over(&mut cluster);
 
     assert_later_batches_are_retried(successor, NotLeaderOrFollower);
 }
 
 #[test]
 fn batches_in_flight_are_retried_when_the_isr_is_large_enough_again() {
-    let (mut nodes, leader) = start();
-    let follower = (leader + 1) % NODES;
-    let leader = nodes.addresses[leader];
+    let (mut cluster, leader) = start();
+    let follower = leader % 3 + 1;
+    let leader = cluster.node(leader).address;
     let mut admin = Connection::open(leader).unwrap();
     admin.set_configs(Resource::Topic(TOPIC), &[("min.insync.replicas", Some("3"))]);
 
-    assert!(nodes.take(follower).stop());
+    cluster.node_mut(follower).stop();
     await_response(leader, NotEnoughReplicas);
     assert_eq!(send(leader, PIPELINING, 1), NotEnoughReplicas.code());
 
-    nodes.start_again(follower);
+    cluster.node_mut(follower).restart();
     await_response(leader, ErrorCode::None);
 
     assert_later_batches_are_retried(leader, NotEnoughReplicas);
@@ -101,12 +95,12 @@ fn batches_in_flight_are_retried_when_the_isr_is_large_enough_again() {
 
 #[test]
 fn a_new_leader_recognizes_the_last_batches_of_the_old_one_after_many_others() {
-    let (mut nodes, leader) = start();
+    let (mut cluster, leader) = start();
     let send_five = |node| [1, 2, 3, 4, 5].map(|sequence| produce(node, PIPELINING, sequence));
-    let originals = send_five(nodes.addresses[leader]);
+    let originals = send_five(cluster.node(leader).address);
     assert_eq!(originals, [2, 3, 4, 5, 6].map(|offset| (0, offset)));
 
-    let successor = fail_over(&mut nodes, leader);
+    let successor = fail_over(&mut cluster);
     for sequence in 6..20 {
         assert_eq!(send(successor, PIPELINING, sequence), 0);
     }

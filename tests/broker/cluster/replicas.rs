@@ -1,15 +1,13 @@
 //! Followers that know more than their leader, and followers that are throttled.
-//!
-//! Broker ids start at 1, and indexes into `Nodes` at 0. A state is a leader id and an ISR size.
 
 use std::path::Path;
 
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 
-use super::Nodes;
-use crate::support::replicas::{TOPIC, await_state, create, produce, state};
-use crate::support::{Connection, Resource, batch, wait_until};
+use crate::support::{
+    Cluster, Connection, PLACED, PartitionState, Resource, batch, wait_until, wait_until_eq,
+};
 
 const COMMITTED: &str = "committed by the first leader";
 
@@ -22,40 +20,42 @@ fn has_committed(dir: &Path) -> bool {
 }
 
 /// Starts a broker that is outside the ISR, and elects it.
-fn elect_uncleanly(nodes: &mut Nodes, broker: i32) {
-    let first = nodes.addresses[0];
-    nodes.start_again(broker as usize - 1);
+fn elect_uncleanly(cluster: &mut Cluster, broker: i32) {
+    cluster.node_mut(broker).restart();
 
+    let first = cluster.node(1);
     let unclean =
         ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
-    wait_until("the broker is elected", || {
-        let _ = Connection::open(first).and_then(|mut connection| connection.request(&unclean, 2));
-        state(first) == Some((broker, 1))
+    wait_until_eq("the state", Some(PartitionState { leader: broker, in_sync: 1 }), || {
+        let _ = Connection::open(first.address)
+            .and_then(|mut connection| connection.request(&unclean, 2));
+        first.client().state(PLACED, 0)
     });
 }
 
+fn produce(cluster: &Cluster, value: impl AsRef<[u8]>) {
+    cluster.client().append(PLACED, &batch(ProducerStamp::default(), [value]));
+}
+
 /// Broker 2 commits a record alone and stops. Broker 3, which lacks it, is elected uncleanly.
-fn elect_a_stale_leader() -> Nodes {
-    let mut nodes = Nodes::start(3);
-    nodes.await_voters(3);
-    let first = nodes.addresses[0];
-    create(first, &[2, 3]);
+fn elect_a_stale_leader() -> Cluster {
+    let mut cluster = Cluster::start(3);
+    cluster.client().create_topic_on(PLACED, &[2, 3], &[]);
 
-    // Broker `n` has index `n - 1` in `nodes`. A state is the leader's id and the ISR size.
-    assert!(nodes.take(2).stop());
-    await_state(first, 2, 1);
-    produce(nodes.addresses[1], &batch(ProducerStamp::default(), [COMMITTED]));
-    assert!(nodes.take(1).stop());
+    cluster.node_mut(3).stop();
+    cluster.client().await_state(PLACED, 2, 1);
+    produce(&cluster, COMMITTED);
+    cluster.node_mut(2).stop();
 
-    elect_uncleanly(&mut nodes, 3);
-    let elected = nodes.up[2].as_ref().unwrap();
+    elect_uncleanly(&mut cluster, 3);
+    let elected = cluster.node(3);
     wait_until("it is counted", || elected.metric("millrace_unclean_leader_elections_total") > 0);
-    nodes
+    cluster
 }
 
 /// Removes what tells broker 2 that its record was committed, as a crash soon after the commit does.
-fn forget_high_watermark(nodes: &Nodes) {
-    for entry in std::fs::read_dir(nodes.directories[1].path()).unwrap() {
+fn forget_high_watermark(cluster: &Cluster) {
+    for entry in std::fs::read_dir(cluster.node(2).dir()).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy();
         if name.ends_with("checkpoint") || name == ".kafka_cleanshutdown" {
@@ -63,8 +63,7 @@ fn forget_high_watermark(nodes: &Nodes) {
         }
     }
 
-    let leader = nodes.up[2].as_ref().unwrap();
-    wait_until("the loss is recorded", || leader.log().contains("may have lost their latest"));
+    cluster.node(3).wait_for_log("may have lost their latest");
 }
 
 #[test]
@@ -74,15 +73,15 @@ fn a_stale_leader_that_has_committed_nothing_is_replaced() {
 
 #[test]
 fn a_stale_leader_is_replaced_by_a_replica_with_an_outdated_high_watermark() {
-    let nodes = elect_a_stale_leader();
-    forget_high_watermark(&nodes);
-    assert_leader_is_replaced(nodes);
+    let cluster = elect_a_stale_leader();
+    forget_high_watermark(&cluster);
+    assert_leader_is_replaced(cluster);
 }
 
-fn assert_leader_is_replaced(mut nodes: Nodes) {
-    nodes.start_again(1);
-    await_state(nodes.addresses[0], 2, 2);
-    assert!(has_committed(&nodes.directories[2].path().join(format!("{TOPIC}-0"))));
+fn assert_leader_is_replaced(mut cluster: Cluster) {
+    cluster.node_mut(2).restart();
+    cluster.client().await_state(PLACED, 2, 2);
+    assert!(has_committed(&cluster.node(3).dir().join(format!("{PLACED}-0"))));
 }
 
 #[test]
@@ -92,39 +91,37 @@ fn committed_records_that_a_leader_has_replaced_are_kept_in_a_stray_directory() 
 
 #[test]
 fn replaced_records_above_an_outdated_high_watermark_are_kept_in_a_stray_directory() {
-    let nodes = elect_a_stale_leader();
-    forget_high_watermark(&nodes);
-    assert_replaced_record_is_kept(nodes);
+    let cluster = elect_a_stale_leader();
+    forget_high_watermark(&cluster);
+    assert_replaced_record_is_kept(cluster);
 }
 
 #[test]
 fn records_above_an_outdated_high_watermark_are_kept_if_the_leader_has_older_ones_there() {
-    let mut nodes = Nodes::start(3);
-    nodes.await_voters(3);
-    let first = nodes.addresses[0];
-    create(first, &[3, 2]);
+    let mut cluster = Cluster::start(3);
+    cluster.client().create_topic_on(PLACED, &[3, 2], &[]);
 
-    assert!(nodes.take(1).stop());
-    await_state(first, 3, 1);
-    produce(nodes.addresses[2], &batch(ProducerStamp::default(), ["an older history"]));
-    assert!(nodes.take(2).stop());
+    cluster.node_mut(2).stop();
+    cluster.client().await_state(PLACED, 3, 1);
+    produce(&cluster, "an older history");
+    cluster.node_mut(3).stop();
 
-    elect_uncleanly(&mut nodes, 2);
-    produce(nodes.addresses[1], &batch(ProducerStamp::default(), [COMMITTED]));
-    assert!(nodes.take(1).stop());
+    elect_uncleanly(&mut cluster, 2);
+    produce(&cluster, COMMITTED);
+    cluster.node_mut(2).stop();
 
-    elect_uncleanly(&mut nodes, 3);
-    forget_high_watermark(&nodes);
-    assert_replaced_record_is_kept(nodes);
+    elect_uncleanly(&mut cluster, 3);
+    forget_high_watermark(&cluster);
+    assert_replaced_record_is_kept(cluster);
 }
 
-fn assert_replaced_record_is_kept(mut nodes: Nodes) {
-    produce(nodes.addresses[2], &batch(ProducerStamp::default(), ["another history"]));
+fn assert_replaced_record_is_kept(mut cluster: Cluster) {
+    produce(&cluster, "another history");
 
-    nodes.start_again(1);
-    await_state(nodes.addresses[0], 3, 2);
+    cluster.node_mut(2).restart();
+    cluster.client().await_state(PLACED, 3, 2);
 
-    let entries = std::fs::read_dir(nodes.directories[1].path()).unwrap();
+    let entries = std::fs::read_dir(cluster.node(2).dir()).unwrap();
     let dirs = entries.map(|entry| entry.unwrap().path());
     let kept: Vec<_> = dirs.filter(|dir| has_committed(dir)).collect();
     assert!(matches!(&kept[..], [dir] if dir.to_string_lossy().ends_with("-stray")), "{kept:?}");
@@ -133,26 +130,25 @@ fn assert_replaced_record_is_kept(mut nodes: Nodes) {
 #[test]
 fn removing_a_throttle_wakes_the_follower() {
     const RATE: &str = "follower.replication.throttled.rate";
-    let mut nodes = Nodes::start(2);
-    let first = nodes.addresses[0];
-    create(first, &[1, 2]);
-    let mut admin = Connection::open(first).unwrap();
+    let mut cluster = Cluster::start(2);
+    cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
+    let mut admin = cluster.node(1).connect();
     admin.set_configs(
-        Resource::Topic(TOPIC),
+        Resource::Topic(PLACED),
         &[("follower.replication.throttled.replicas", Some("*"))],
     );
     admin.set_configs(Resource::AllBrokers, &[(RATE, Some("1"))]);
 
-    assert!(nodes.take(1).stop());
+    cluster.node_mut(2).stop();
     for _ in 0..8 {
-        produce(first, &batch(ProducerStamp::default(), [vec![7; 500_000]]));
+        produce(&cluster, vec![7; 500_000]);
     }
 
-    nodes.start_again(1);
-    let replica = nodes.directories[1].path().join(format!("{TOPIC}-0"));
+    cluster.node_mut(2).restart();
+    let replica = cluster.node(2).dir().join(format!("{PLACED}-0"));
     wait_until("the first fetch has used up the rate", || !segment(&replica).is_empty());
-    assert_eq!(state(first), Some((1, 1)));
+    assert_eq!(cluster.client().state(PLACED, 0), Some(PartitionState { leader: 1, in_sync: 1 }));
 
     admin.set_configs(Resource::AllBrokers, &[(RATE, None)]);
-    await_state(first, 1, 2);
+    cluster.client().await_state(PLACED, 1, 2);
 }

@@ -6,10 +6,10 @@ use std::process::Command;
 use millrace_engine::ProducerStamp;
 use millrace_net::ErrorCode;
 
-use super::{SETTING, TOPIC, append, await_compressed, files, read_from, start, value_at};
+use super::{SETTING, TOPIC, append, await_compressed, config, files, read_from, start, value_at};
 use crate::full_disk::occupy;
 use crate::support::{
-    Broker, Filesystem, MILLRACE, Resource, Volume, batch, corrupt_middle, replicas, single_record,
+    Broker, Cluster, Filesystem, MILLRACE, Resource, Volume, batch, corrupt_middle, single_record,
     wait_until, with_settings,
 };
 
@@ -37,12 +37,11 @@ fn store(broker: &Broker, dir: &Path, megabytes: i64) {
 #[test]
 fn a_change_that_ends_compression_is_refused_while_the_originals_exceed_any_disk() {
     let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
-    let roomy = tempfile::tempdir().unwrap();
-    let controller = start(roomy.path(), &[]);
     let dir = volume.path().join("data");
-    let small = start(&dir, &["--join", &controller.address.to_string()]);
-    replicas::create(controller.address, &[2]);
-    store(&small, &dir, 80);
+    let cluster = Cluster::of([config(&[]), config(&[]).in_dir(&dir)]);
+    cluster.client().create_topic_on(TOPIC, &[2], &[]);
+    let small = cluster.node(2);
+    store(small, &dir, 80);
 
     // The controller has no replica, and knows the figures from the heartbeats.
     let changes = [
@@ -50,7 +49,7 @@ fn a_change_that_ends_compression_is_refused_while_the_originals_exceed_any_disk
         (Resource::Topic(TOPIC), "cleanup.policy", "compact,delete"),
         (Resource::AllBrokers, SETTING, "none"),
     ];
-    for broker in [&small, &controller] {
+    for broker in [small, cluster.node(1)] {
         for (resource, name, value) in changes {
             let mut request = resource.alter_request(&[(name, Some(value))]);
             request.validate_only = true;
@@ -94,19 +93,22 @@ fn a_compaction_that_would_fill_the_disk_waits_until_there_is_room() {
 #[test]
 fn a_block_is_repaired_without_space_and_a_lost_table_waits_for_it() {
     let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
-    let roomy = tempfile::tempdir().unwrap();
-    let leader = start(roomy.path(), &[]);
     let dir = volume.path().join("data");
-    let address = leader.address.to_string();
-    let arguments = with_settings(&["--join", &address], &["millrace.scrub.interval.ms=100"]);
-    let follower = start(&dir, &arguments);
-    replicas::create(leader.address, &[1, 2]);
-    append(&leader, 0..100);
+    let mut cluster =
+        Cluster::of([config(&[]), config(&["millrace.scrub.interval.ms=100"]).in_dir(&dir)]);
+    cluster.client().create_topic_on(TOPIC, &[1, 2], &[]);
+    append(cluster.node(1), 0..100);
     wait_until("the follower has compressed", || files(&dir, ".zstd.log").len() == 3);
 
+    // A running node would see the other file only at its next measurement.
+    cluster.node_mut(2).stop();
+    occupy(&volume, "ballast", 7 << 20);
+    cluster.node_mut(2).restart();
+    cluster.await_formed();
+
+    let follower = cluster.node(2);
     let compressed = files(&dir, ".zstd.log");
     let intact = std::fs::read(&compressed[1]).unwrap();
-    occupy(&volume, "ballast", 7 << 20);
     corrupt_middle(&compressed[1]);
     follower.await_metric("millrace_segment_repairs_total", 1);
     assert!(std::fs::read(&compressed[1]).unwrap() == intact);

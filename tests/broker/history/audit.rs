@@ -97,8 +97,7 @@ fn a_single_node_tells_who_deleted_a_topic_however_often() {
 
 #[test]
 fn a_cluster_tells_who_deleted_a_topic_through_any_node() {
-    let root = tempfile::tempdir().unwrap();
-    let nodes = start_cluster(LISTENERS, root.path(), &SETTINGS);
+    let nodes = start_cluster(LISTENERS, &SETTINGS).nodes;
 
     for (index, node) in nodes.iter().enumerate() {
         let name = format!("t{index}");
@@ -266,9 +265,8 @@ fn requests_about_groups_and_transactions_are_logged_with_their_outcomes() {
 
 #[test]
 fn every_logger_has_debug_lines_and_none_has_a_secret() {
-    let root = tempfile::tempdir().unwrap();
     let settings = [&SETTINGS[..], &["millrace.logging.level=trace"]].concat();
-    let nodes = start_cluster(LISTENERS, root.path(), &settings);
+    let nodes = start_cluster(LISTENERS, &settings).nodes;
     let node = &nodes[1];
     let mut alice = alice(node);
 

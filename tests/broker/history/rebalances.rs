@@ -100,7 +100,7 @@ fn join(broker: &Broker, kind: &str) -> i16 {
 }
 
 /// Lets a member of each type join and fall silent.
-fn check_rebalances(nodes: &[Broker]) {
+fn check_rebalances(nodes: &[&Broker]) {
     nodes[0].connect().create_topic("t", 1, &[]);
     let coordinators =
         TYPES.map(|kind| wait_for(kind, || nodes.iter().find(|node| join(node, kind) == 0)));
@@ -125,9 +125,9 @@ fn a_single_node_tells_why_a_group_rebalances_and_repeats_nothing_after_a_restar
     let dir = tempfile::tempdir().unwrap();
     let settings = settings();
     let arguments = with_settings(&[], &settings.iter().map(String::as_str).collect::<Vec<_>>());
-    let mut nodes = [Broker::start(dir.path(), &arguments)];
-    check_rebalances(&nodes);
-    stop(&mut nodes[0]);
+    let mut broker = Broker::start(dir.path(), &arguments);
+    check_rebalances(&[&broker]);
+    stop(&mut broker);
 
     let broker = Broker::start(dir.path(), &arguments);
     wait_for("the groups are loaded", || (join(&broker, "classic") == 0).then_some(()));
@@ -139,8 +139,8 @@ fn a_single_node_tells_why_a_group_rebalances_and_repeats_nothing_after_a_restar
 
 #[test]
 fn a_cluster_tells_why_a_group_rebalances() {
-    let root = tempfile::tempdir().unwrap();
     let settings = settings();
     let settings: Vec<_> = settings.iter().map(String::as_str).collect();
-    check_rebalances(&start_cluster(ANY_PORT, root.path(), &settings));
+    let cluster = start_cluster(ANY_PORT, &settings);
+    check_rebalances(&cluster.running().map(|node| &**node).collect::<Vec<_>>());
 }

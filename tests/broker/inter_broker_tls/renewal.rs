@@ -9,8 +9,10 @@ use millrace_tls::Certificate;
 use millrace_tls::keystore::{Passwords, read_key};
 use tempfile::TempDir;
 
-use super::{ANY_PORT, output, prepare, run, start};
-use crate::support::{Broker, MILLRACE, Process, reserve_address, wait_until, wait_with_backoff};
+use super::{config, output, prepare, run};
+use crate::support::{
+    Broker, Cluster, MILLRACE, Node, Process, reserve_address, wait_until, wait_with_backoff,
+};
 
 const SURVIVES: &str = "survives the loss of any one node: yes";
 const NOT_LOADED: &str = "[certificate-not-loaded]";
@@ -27,13 +29,10 @@ fn directory() -> TempDir {
     root
 }
 
-fn three_nodes(dir: &Path) -> Vec<Broker> {
-    let mut nodes = vec![start(dir, 0, "node", ANY_PORT, &["--shards=1"])];
-    let join = format!("--join={}", nodes[0].address);
-    nodes.extend([1, 2].map(|index| start(dir, index, "node", ANY_PORT, &["--shards=1", &join])));
-
-    await_survival(dir, &nodes[0]);
-    nodes
+fn three_nodes(dir: &Path) -> Vec<Node> {
+    let cluster = Cluster::of([(); 3].map(|()| config(dir, "node", &["--shards=1"])));
+    await_survival(dir, cluster.node(1));
+    cluster.nodes
 }
 
 /// Waits until the report of `doctor` has all texts of `present` and none of `absent`.
@@ -86,7 +85,7 @@ fn a_certificate_from_another_ca_is_refused_until_that_ca_is_trusted() {
         await_survival(dir, &nodes[0]);
     }
 
-    nodes.remove(0).kill();
+    nodes[0].kill();
     fs::write(dir.join("lines"), "line\n").unwrap();
     for partition in 0..3 {
         run(dir, &format!("produce t -f lines --acks all -p {partition} -b {last}")).unwrap();
@@ -158,17 +157,18 @@ fn doctor_names_a_listed_node_user_that_the_authorizer_denies() {
 fn a_starting_node_loads_repaired_stores() {
     let root = directory();
     let dir = root.path();
-    let mut nodes = three_nodes(dir);
-    let third = nodes.pop().unwrap();
-    let listen = format!("SASL_SSL://{}", third.address);
-    assert!(third.stop());
+    install(dir, "foreign.properties", &["node.properties"]);
+    let mut cluster =
+        Cluster::of(["node", "node", "foreign"].map(|login| config(dir, login, &["--shards=1"])));
+    await_survival(dir, cluster.node(1));
+    cluster.node_mut(3).stop();
 
     write_foreign_properties(dir);
-    let third = start(dir, 2, "foreign", &listen, &["--shards=1"]);
-    third.wait_for_log(OTHER_CA);
+    cluster.node_mut(3).restart();
+    cluster.node(3).wait_for_log(OTHER_CA);
 
     repair_foreign_stores(dir);
-    await_survival(dir, &nodes[0]);
+    await_survival(dir, cluster.node(1));
 }
 
 #[test]
@@ -179,7 +179,8 @@ fn a_node_that_waits_for_a_new_cluster_loads_repaired_stores() {
     addresses.sort();
     let join = format!("--join={},{}", addresses[0], addresses[1]);
     let [first, second] = addresses.map(|address| format!("SASL_SSL://{address}"));
-    let founder = start(dir, 0, "node", &first, &["--shards=1", &join]);
+    let mut cluster = Cluster::default();
+    cluster.launch(config(dir, "node", &["--shards=1", &join]).listening_on(&first));
 
     write_foreign_properties(dir);
     let mut command = Command::new(MILLRACE);
@@ -191,7 +192,7 @@ fn a_node_that_waits_for_a_new_cluster_loads_repaired_stores() {
     });
 
     repair_foreign_stores(dir);
-    await_report(dir, &founder, &["brokers 2"], &[]);
+    await_report(dir, cluster.node(1), &["brokers 2"], &[]);
 }
 
 /// Writes the properties of a node whose stores are from the other CA.

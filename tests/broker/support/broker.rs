@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::ports::Reservations;
-use super::{ANY_PORT, Connection, MILLRACE, Process, wait_for, wait_until};
+use super::process::{file_limiter, launched_by};
+use super::{ANY_PORT, Connection, MILLRACE, Process, wait_for, wait_until, wait_until_eq};
 
 /// The number of log lines to show when a test fails.
 const LINES_SHOWN: usize = 12;
@@ -43,9 +44,7 @@ impl Broker {
 
     /// Starts a broker with a limit on open files.
     pub(crate) fn start_with_files(files_max: u32, dir: &Path, arguments: &[&str]) -> Self {
-        let script = format!("ulimit -n {files_max}; exec \"$0\" \"$@\"");
-        let mut command = Command::new("sh");
-        command.args(["-c", &script, MILLRACE]);
+        let command = launched_by(&file_limiter(files_max), MILLRACE);
         Self::try_start(command, ANY_PORT, dir, arguments).expect("the broker starts")
     }
 
@@ -160,7 +159,7 @@ impl Broker {
     /// Waits until a metric has this sum. It may change after the response or the log line of its cause.
     #[track_caller]
     pub(crate) fn await_metric(&self, name: &str, value: u64) {
-        wait_until(&format!("{name} is {value}"), || self.metric(name) == value);
+        wait_until_eq(name, value, || self.metric(name));
     }
 
     /// Returns the value of a series that must exist. Its name includes any labels.

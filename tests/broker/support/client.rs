@@ -31,7 +31,7 @@ use millrace_net::messages::produce::{
 use millrace_net::messages::sasl_authenticate::SaslAuthenticateResponse;
 use millrace_sasl::{Mechanism, Secret};
 
-use super::wait_until;
+use super::wait_until_eq;
 
 /// A version of Produce that identifies topics by name.
 pub(crate) const PRODUCE_VERSION: i16 = 9;
@@ -146,15 +146,11 @@ impl Connection {
 
     /// Creates a topic; `configs` are names and values.
     pub(crate) fn create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-        let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
-            name: (*name).to_owned(),
-            value: Some((*value).to_owned()),
-        };
         let topic = CreatableTopic {
             name: name.to_owned(),
             num_partitions: partitions,
             replication_factor: 1,
-            configs: configs.iter().map(config).collect(),
+            configs: topic_configs(configs),
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest {
@@ -278,8 +274,8 @@ impl Connection {
     /// until the directory of its predecessor has been renamed.
     #[track_caller]
     pub(crate) fn append_with_retries(&mut self, topic: &str, partition: i32, records: &Bytes) {
-        wait_until("the batch is acknowledged", || {
-            self.produce(topic, partition, records.clone()).unwrap().error_code == 0
+        wait_until_eq("the error code of the write", 0, || {
+            self.produce(topic, partition, records.clone()).unwrap().error_code
         });
     }
 
@@ -294,6 +290,14 @@ impl Connection {
         let mut response = self.request(&request, FETCH_VERSION)?;
         Ok(response.responses.remove(0).partitions.remove(0))
     }
+}
+
+pub(super) fn topic_configs(configs: &[(&str, &str)]) -> Vec<CreatableTopicConfig> {
+    let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+        name: (*name).to_owned(),
+        value: Some((*value).to_owned()),
+    };
+    configs.iter().map(config).collect()
 }
 
 /// Reads a frame, including its length prefix.

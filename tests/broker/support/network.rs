@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sched::{CloneFlags, setns, unshare};
@@ -17,7 +16,8 @@ use tappers::Tun;
 
 pub(crate) use self::router::Link;
 use self::router::{MTU, Router};
-use super::{Broker, admin_get, run, sandbox, wait_until};
+use super::process::launched_by;
+use super::{run, sandbox};
 
 const BROKER_PORT: u16 = 9092;
 const ADMIN_PORT: u16 = 9095;
@@ -65,34 +65,8 @@ impl Network {
 
     /// Returns the addresses of the brokers on all hosts, as a list for `--join` or for a client.
     pub(crate) fn bootstrap(&self) -> String {
-        let addresses = self.hosts.iter().map(|host| host.address(BROKER_PORT));
+        let addresses = self.hosts.iter().map(Host::broker_address);
         addresses.collect::<Vec<_>>().join(",")
-    }
-
-    /// Starts a node on each host with the same `--join` list, and waits until all are in sync.
-    pub(crate) fn start_cluster(
-        &self,
-        program: &str,
-        directories: &[PathBuf],
-        arguments: &[&str],
-    ) -> Vec<Broker> {
-        let bootstrap = self.bootstrap();
-        let arguments = [&["--join", &bootstrap], arguments].concat();
-
-        // A new node waits for the others before it serves.
-        let brokers: Vec<Broker> = std::thread::scope(|scope| {
-            let starts: Vec<_> = std::iter::zip(&self.hosts, directories)
-                .map(|(host, dir)| scope.spawn(|| host.start_broker(program, dir, &arguments)))
-                .collect();
-            starts.into_iter().map(|start| start.join().unwrap()).collect()
-        });
-
-        for broker in &brokers {
-            wait_until("the node is in sync", || {
-                admin_get(&broker.admin(), "/insync").starts_with("HTTP/1.1 200")
-            });
-        }
-        brokers
     }
 }
 
@@ -125,12 +99,14 @@ impl Host {
 
     /// Returns a command that runs `program` on this host.
     pub(crate) fn command(&self, program: &str) -> Command {
-        let mut command = Command::new("nsenter");
-        for (kind, file) in &self.namespaces {
-            command.arg(format!("--{kind}=/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
-        }
-        command.arg(program);
-        command
+        launched_by(&self.launcher(), program)
+    }
+
+    pub(super) fn launcher(&self) -> Vec<String> {
+        let options = self.namespaces.iter().map(|(kind, file)| {
+            format!("--{kind}=/proc/{}/fd/{}", std::process::id(), file.as_raw_fd())
+        });
+        std::iter::once("nsenter".to_owned()).chain(options).collect()
     }
 
     /// Runs `action` in this host's network namespace, in which its sockets stay.
@@ -143,15 +119,11 @@ impl Host {
         std::thread::scope(|scope| scope.spawn(enter_and_run).join().unwrap())
     }
 
-    /// Starts a broker on the standard ports of this host.
-    pub(crate) fn start_broker(&self, program: &str, dir: &Path, arguments: &[&str]) -> Broker {
-        let admin = self.address(ADMIN_PORT);
-        let arguments = [&["--admin", &admin], arguments].concat();
-        Broker::try_start(self.command(program), &self.address(BROKER_PORT), dir, &arguments)
-            .expect("the broker starts")
+    pub(super) fn broker_address(&self) -> String {
+        SocketAddr::from((self.ip, BROKER_PORT)).to_string()
     }
 
-    fn address(&self, port: u16) -> String {
-        SocketAddr::from((self.ip, port)).to_string()
+    pub(super) fn admin_address(&self) -> String {
+        SocketAddr::from((self.ip, ADMIN_PORT)).to_string()
     }
 }

@@ -8,6 +8,20 @@ use super::wait_until;
 /// The program under test.
 pub(crate) const MILLRACE: &str = env!("CARGO_BIN_EXE_millrace");
 
+/// Returns a command that runs `program` through a launcher such as `nsenter`, which may be empty.
+pub(super) fn launched_by(launcher: &[String], program: &str) -> Command {
+    let mut words = launcher.iter().map(String::as_str).chain([program]);
+    let mut command = Command::new(words.next().unwrap());
+    command.args(words);
+    command
+}
+
+/// Returns a launcher that limits the open files.
+pub(super) fn file_limiter(files_max: u32) -> Vec<String> {
+    let script = format!("ulimit -n {files_max}; exec \"$0\" \"$@\"");
+    vec!["sh".to_owned(), "-c".to_owned(), script]
+}
+
 /// A child process that is killed when dropped.
 pub(crate) struct Process {
     pub(crate) child: Child,

@@ -15,8 +15,8 @@ use tempfile::TempDir;
 
 use super::LINK;
 use crate::support::{
-    Broker, Connection, MILLRACE, Network, now_ms, replicas, run, single_record, wait_until,
-    with_settings,
+    Broker, Client, Connection, MILLRACE, Network, PLACED, await_formed, concurrently, now_ms, run,
+    single_record, with_settings,
 };
 
 const CLUSTER_ID: &str = "c2VwYXJhdGUtaG9zdHMtMQ";
@@ -57,35 +57,40 @@ impl Site {
             let arguments = with_settings(&["--shards", "1", "--set", &node_id], settings);
             command.args(arguments.iter().map(|text| text.replace("{host}", &host.to_string())));
             let directory = self.directory.path().join(id.to_string());
-            Broker::try_start(command, listeners, &directory, &[]).expect("the node starts")
+            let admin = format!("{}:0", self.network.hosts[host - 1].ip);
+            Broker::try_start(command, listeners, &directory, &["--admin", &admin])
+                .expect("the node starts")
         };
 
-        std::thread::scope(|scope| {
-            let starts: Vec<_> = ids.iter().map(|id| scope.spawn(|| start(*id))).collect();
-            starts.into_iter().map(|start| start.join().unwrap()).collect()
-        })
+        concurrently(ids.iter().copied(), start)
     }
 
     fn address(&self, host: usize) -> SocketAddr {
         (self.network.hosts[host - 1].ip, 9092).into()
     }
 
-    /// Waits until the broker on a host has a record acknowledged by so many replicas.
+    /// Returns a client that relies on the metadata of the broker on a host.
+    fn client(&self, host: usize) -> Client {
+        Client::new([self.address(host)])
+    }
+
+    /// Waits until the broker on a host has a record acknowledged by so many replicas. Its name may not resolve.
     fn write(&self, host: usize, in_sync: usize) {
-        replicas::produce(self.address(host), &single_record(now_ms(), None, Some(b"value")));
-        assert_eq!(replicas::state(self.address(host)).unwrap().1, in_sync);
+        let mut leader = Connection::open(self.address(host)).unwrap();
+        leader.append_with_retries(PLACED, 0, &single_record(now_ms(), None, Some(b"value")));
+        assert_eq!(self.client(host).state(PLACED, 0).unwrap().in_sync, in_sync);
     }
 
     /// Checks that the brokers replicate a partition, which the first host leads.
     fn check_replication(&self, ids: [i32; 3]) {
-        replicas::create(self.address(1), &ids);
+        self.client(1).create_topic_on(PLACED, &ids, &[]);
         self.write(1, 3);
     }
 
     /// Checks that the partition moves to the second host when the first one's node dies.
     fn check_failover(&self, mut nodes: Vec<Broker>) {
         nodes.remove(0).kill();
-        replicas::await_state(self.address(2), 2, 2);
+        self.client(2).await_state(PLACED, 2, 2);
         self.write(2, 2);
     }
 }
@@ -94,11 +99,7 @@ impl Site {
 fn nodes_with_one_join_list_form_a_cluster_that_outlasts_their_names() {
     let Some(site) = Site::create(&["node"]) else { return };
     let nodes = site.start(&[1, 2, 3], BROKER, &[JOIN, ADVERTISED]);
-    for node in &nodes {
-        wait_until("all nodes vote", || {
-            node.has_logged("voters: 1, 2, 3") || node.has_logged("voters: 1, 3, 2")
-        });
-    }
+    await_formed(&nodes);
     site.check_replication([1, 2, 3]);
 
     site.network.set_names(&[]);

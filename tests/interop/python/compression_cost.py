@@ -59,13 +59,19 @@ def replay(node: Node, topic: str, fetch_kib: int, readers: int) -> str:
         return [cpu_seconds(node), node.metric("replay_decoded_bytes_total"), node.metric("bytes_out_total")]
 
     before = totals()
-    command = ["kcat", "-Cqe", "-b", node.address, "-t", topic, "-f", "", "-X", f"max.partition.fetch.bytes={fetch_kib << 10}",
-               "-X", "queued.min.messages=10000000", "-X", "queued.max.messages.kbytes=2000000", "-X", "fetch.wait.max.ms=10"]
+    command = ["kcat", "-Cqe", "-b", node.address, "-t", topic, "-f", "",
+               "-X", f"max.partition.fetch.bytes={fetch_kib << 10}", "-X", "fetch.wait.max.ms=10",
+               "-X", "queued.min.messages=10000000", "-X", "queued.max.messages.kbytes=500000"]
     processes = [subprocess.Popen(command, stdout=subprocess.DEVNULL) for _ in range(readers)]
     assert not any(process.wait() for process in processes)
 
     seconds, decoded, sent = (after - earlier for after, earlier in zip(totals(), before, strict=True))
     return f"{seconds / sent * 1e9:.1f} ({decoded / sent:.2f})"
+
+
+def is_compressed(cluster: Cluster, topic: str) -> bool:
+    stages = json.loads(cluster.tool("topic", "describe", topic, "--json")[1])[0]["compression"]
+    return bool(stages) and stages["compressed_bytes"] > 0.99 * sum(stages.values())
 
 
 def measure_replay(cluster: Cluster, node: Node, partitions: int) -> None:
@@ -79,8 +85,7 @@ def measure_replay(cluster: Cluster, node: Node, partitions: int) -> None:
     plain = replay(node, topic, 64, 2)
 
     cluster.do("topic", "alter", topic, "--set", f"{SETTING}=zstd", "--set", "segment.ms=1000")
-    cluster.wait("all records are compressed",
-                 lambda: all(path.stat().st_size < 64 << 10 for path in Path(node.data).glob(f"{topic}-*/{'?' * 20}.log")), 900)
+    cluster.wait("all records are compressed", lambda: is_compressed(cluster, topic), 900)
     costs = [f"{kib} KiB: {replay(node, topic, kib, 2)}" for kib in REPLAY_FETCH_KIB]
     print(f"{partitions} partitions, CPU s/GB (decoded/sent): plain, 64 KiB: {plain}; one reader, 1024 KiB: "
           f"{replay(node, topic, 1024, 1)}; {'; '.join(costs)}", flush=True)

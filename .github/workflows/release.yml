@@ -15,6 +15,8 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v7
+      # Every part of the soak must have passed at this commit.
+      - run: git fetch origin 'refs/notes/*:refs/notes/*' && .ci/soak --status
       - run: |
           rustup toolchain install 1.95 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
           rustup default 1.95

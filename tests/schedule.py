@@ -1,0 +1,109 @@
+#!/usr/bin/env python3
+"""Tests which parts `.ci/soak` runs and records, in a repository whose parts are stubs."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+SCRIPTS = Path(__file__).resolve().parents[1] / ".ci"
+# These programs stand for the parts `semver`, `mutants` and `cli`, and for the build.
+STUBS = [".ci/semver", "tests/mutants/run.py", "tests/interop/cli.sh", "bin/cargo"]
+STUB = '#!/bin/sh\n[ "${0##*/} $1" != "$FAILING" ]\n'
+PARTS = ["semver", "mutants", "cli"]
+
+
+class ScheduleTest(unittest.TestCase):
+    def setUp(self):
+        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()), "repository")
+        for stub in STUBS:
+            (self.root / stub).parent.mkdir(parents=True, exist_ok=True)
+            (self.root / stub).write_text(STUB)
+            (self.root / stub).chmod(0o755)
+        for script in "soak", "common", "schedule":
+            shutil.copy(SCRIPTS / script, self.root / ".ci")
+        (self.root / ".gitignore").write_text("target\n")
+
+        self.git("init", "--quiet")
+        self.commit()
+
+    def git(self, *arguments):
+        author = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
+        return subprocess.check_output(["git", *author, *arguments], cwd=self.root, text=True).strip()
+
+    def commit(self):
+        self.git("add", ".")
+        self.git("commit", "--quiet", "--allow-empty", "--message", "change")
+
+    def soak(self, *arguments, failing=""):
+        environment = {**os.environ, "FAILING": failing, "PATH": f"{self.root}/bin:{os.environ['PATH']}"}
+        command = [self.root / ".ci/soak", *arguments]
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    def status(self, *parts):
+        status = self.soak("--status", *parts)
+        results = [line.split()[1] for line in status.stdout.splitlines()[1:-1]]
+        self.assertEqual(status.returncode == 0, results == ["passed"] * len(parts), status)
+        return results
+
+    def started_within(self, minutes):
+        lines = [line.split() for line in self.soak("--within", str(minutes), *PARTS).stdout.splitlines()]
+        return [line[1] for line in lines if len(line) == 2 and line[0] == "===" and line[1] != "build"]
+
+    def test_a_release_needs_every_part_at_its_own_commit(self):
+        self.soak("semver", "mutants")
+        self.assertEqual(self.status(*PARTS), ["passed", "passed", "not-run"])
+        self.soak("cli")
+        self.assertEqual(self.status(*PARTS), ["passed"] * 3)
+
+        tested = self.git("rev-parse", "--short=12", "HEAD")
+        self.commit()
+        self.assertEqual(self.status(*PARTS), ["not-run"] * 3)
+        self.assertEqual(self.soak("--status", *PARTS).stdout.count(f" at {tested}, "), 3)
+
+    def test_one_failed_check_fails_its_part_and_revokes_a_pass(self):
+        self.soak("cli")
+        self.assertEqual(self.soak("cli", "semver", failing="cli.sh millrace").returncode, 1)
+        self.assertEqual(self.status("cli", "semver"), ["failed", "passed"])
+
+    def test_a_part_without_its_inputs_has_not_run(self):
+        self.assertEqual(self.soak("released", "semver").returncode, 0)
+        self.assertEqual(self.status("released", "semver"), ["not-run", "passed"])
+
+    def test_uncommitted_files_record_nothing(self):
+        (self.root / "new").touch()
+        self.assertIn("is not recorded", self.soak("semver").stdout)
+        self.assertEqual(self.status("semver"), ["not-run"])
+
+    def test_the_parts_that_have_waited_longest_run_first(self):
+        self.soak("mutants")
+        self.soak("semver", failing="semver ")
+        self.assertEqual(self.started_within(600), ["cli-millrace", "cli-kafka", "mutants", "semver"])
+
+    def test_only_the_parts_that_fit_run(self):
+        self.soak("semver")
+        record = [".ci/schedule", "record", self.git("rev-parse", "HEAD"), "mutants", "passed", "3000"]
+        subprocess.run(record, cwd=self.root, check=True)
+        self.assertEqual(self.started_within(40), ["semver"])
+
+    def test_the_results_of_two_machines_merge(self):
+        remote = str(self.root.with_name("remote"))
+        self.git("clone", "--quiet", "--bare", ".", remote)
+        for part in "semver", "mutants":
+            self.git("update-ref", "-d", "refs/notes/soak")
+            self.soak(part)
+            subprocess.run([".ci/schedule", "sync", remote], cwd=self.root, check=True)
+
+        self.assertEqual(self.status("semver", "mutants"), ["passed"] * 2)
+        self.assertEqual(self.git("-C", remote, "rev-parse", "notes/soak"), self.git("rev-parse", "notes/soak"))
+
+    def test_an_unknown_part_or_time_starts_nothing(self):
+        for arguments in ["semver", "typo"], ["--within", "soon"], ["--within"]:
+            result = self.soak(*arguments)
+            self.assertEqual((result.returncode, result.stdout), (2, ""))
+
+
+if __name__ == "__main__":
+    unittest.main()

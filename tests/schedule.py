@@ -9,10 +9,10 @@ import unittest
 from pathlib import Path
 
 SCRIPTS = Path(__file__).resolve().parents[1] / ".ci"
-# These programs stand for the parts `semver`, `mutants` and `cli`, and for the build.
-STUBS = [".ci/semver", "tests/mutants/run.py", "tests/interop/cli.sh", "bin/cargo"]
+# These programs stand for the parts `epoll`, `mutants` and `cli`, and for the build.
+STUBS = ["tests/run.sh", "tests/mutants/run.py", "tests/interop/cli.sh", "bin/cargo"]
 STUB = '#!/bin/sh\n[ "${0##*/} $1" != "$FAILING" ]\n'
-PARTS = ["semver", "mutants", "cli"]
+PARTS = ["epoll", "mutants", "cli"]
 
 
 class ScheduleTest(unittest.TestCase):
@@ -22,6 +22,7 @@ class ScheduleTest(unittest.TestCase):
             (self.root / stub).parent.mkdir(parents=True, exist_ok=True)
             (self.root / stub).write_text(STUB)
             (self.root / stub).chmod(0o755)
+        (self.root / ".ci").mkdir()
         for script in "soak", "common", "schedule":
             shutil.copy(SCRIPTS / script, self.root / ".ci")
         (self.root / ".gitignore").write_text("target\n")
@@ -53,7 +54,7 @@ class ScheduleTest(unittest.TestCase):
         return [line[1] for line in lines if len(line) == 2 and line[0] == "===" and line[1] != "build"]
 
     def test_a_release_needs_every_part_at_its_own_commit(self):
-        self.soak("semver", "mutants")
+        self.soak("epoll", "mutants")
         self.assertEqual(self.status(*PARTS), ["passed", "passed", "not-run"])
         self.soak("cli")
         self.assertEqual(self.status(*PARTS), ["passed"] * 3)
@@ -65,42 +66,42 @@ class ScheduleTest(unittest.TestCase):
 
     def test_one_failed_check_fails_its_part_and_revokes_a_pass(self):
         self.soak("cli")
-        self.assertEqual(self.soak("cli", "semver", failing="cli.sh millrace").returncode, 1)
-        self.assertEqual(self.status("cli", "semver"), ["failed", "passed"])
+        self.assertEqual(self.soak("cli", "epoll", failing="cli.sh millrace").returncode, 1)
+        self.assertEqual(self.status("cli", "epoll"), ["failed", "passed"])
 
     def test_a_part_without_its_inputs_has_not_run(self):
-        self.assertEqual(self.soak("released", "semver").returncode, 0)
-        self.assertEqual(self.status("released", "semver"), ["not-run", "passed"])
+        self.assertEqual(self.soak("released", "epoll").returncode, 0)
+        self.assertEqual(self.status("released", "epoll"), ["not-run", "passed"])
 
     def test_uncommitted_files_record_nothing(self):
         (self.root / "new").touch()
-        self.assertIn("is not recorded", self.soak("semver").stdout)
-        self.assertEqual(self.status("semver"), ["not-run"])
+        self.assertIn("is not recorded", self.soak("epoll").stdout)
+        self.assertEqual(self.status("epoll"), ["not-run"])
 
     def test_the_parts_that_have_waited_longest_run_first(self):
         self.soak("mutants")
-        self.soak("semver", failing="semver ")
-        self.assertEqual(self.started_within(600), ["cli-millrace", "cli-kafka", "mutants", "semver"])
+        self.soak("epoll", failing="run.sh --test")
+        self.assertEqual(self.started_within(600), ["cli-millrace", "cli-kafka", "mutants", "epoll"])
 
     def test_only_the_parts_that_fit_run(self):
-        self.soak("semver")
+        self.soak("epoll")
         record = [".ci/schedule", "record", self.git("rev-parse", "HEAD"), "mutants", "passed", "3000"]
         subprocess.run(record, cwd=self.root, check=True)
-        self.assertEqual(self.started_within(40), ["semver"])
+        self.assertEqual(self.started_within(40), ["epoll"])
 
     def test_the_results_of_two_machines_merge(self):
         remote = str(self.root.with_name("remote"))
         self.git("clone", "--quiet", "--bare", ".", remote)
-        for part in "semver", "mutants":
+        for part in "epoll", "mutants":
             self.git("update-ref", "-d", "refs/notes/soak")
             self.soak(part)
             subprocess.run([".ci/schedule", "sync", remote], cwd=self.root, check=True)
 
-        self.assertEqual(self.status("semver", "mutants"), ["passed"] * 2)
+        self.assertEqual(self.status("epoll", "mutants"), ["passed"] * 2)
         self.assertEqual(self.git("-C", remote, "rev-parse", "notes/soak"), self.git("rev-parse", "notes/soak"))
 
     def test_an_unknown_part_or_time_starts_nothing(self):
-        for arguments in ["semver", "typo"], ["--within", "soon"], ["--within"]:
+        for arguments in ["epoll", "typo"], ["--within", "soon"], ["--within"]:
             result = self.soak(*arguments)
             self.assertEqual((result.returncode, result.stdout), (2, ""))
 

@@ -264,22 +264,26 @@ impl Run {
         })
     }
 
-    /// The nodes may be at their limit, so that each always lacks a little.
+    /// A node at its limit may lack a few KiB of its own, and then makes a majority with the visited
+    /// one. That frees the segment that it has chosen, but nothing for the file.
     fn visiting_file(&mut self, first: usize) -> Checked {
         self.guard = None;
         self.create_on(TOPIC, 0, REPLICAS)?;
-        let mib = [12, 24][self.cluster.rng.index(2)];
-        self.fill(TOPIC, mib, 0)?;
+        let is_at_limit = self.cluster.rng.index(2) == 1;
+        self.fill(TOPIC, if is_at_limit { 24 } else { 12 }, 0)?;
         self.idle(3)?;
 
-        self.guard = Some(Guard::of(&self.cluster));
+        let segments = |node: &Node| logs(node).map(Log::segment_count).sum::<usize>();
+        let before = segments(&self.cluster.nodes[first]);
+        self.guard = (!is_at_limit).then(Guard::default);
         for node in (first..).take(2 * REPLICAS).map(|node| node % REPLICAS) {
             self.add_foreign_file(node);
             let ms = self.cluster.rng.between(100, 7_000);
             (0..ms / 10).try_for_each(|_| self.pause(10))?;
             self.cluster.nodes[node].heal();
         }
-        self.idle(3)
+        self.idle(3)?;
+        require(segments(&self.cluster.nodes[first]) + 1 >= before, "at most one segment goes")
     }
 
     /// Another dataset lowers the size that the file system reports, as on ZFS.

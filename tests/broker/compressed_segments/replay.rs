@@ -11,7 +11,7 @@ const PARTITIONS: usize = 40;
 const BATCHES: i64 = 126;
 const BATCH_BYTES: usize = 16_000;
 
-/// Reads all partitions with fetches of 32 KiB each.
+/// Reads all partitions with fetches of 32 KiB each. Each response must have records.
 fn replay(broker: &Broker) {
     let mut connection = broker.connect();
     let mut offsets = [0; PARTITIONS];
@@ -29,6 +29,7 @@ fn replay(broker: &Broker) {
         };
         let request = FetchRequest { topics: vec![topic], ..Default::default() };
 
+        let requested = offsets;
         for data in &connection.request(&request, 12).unwrap().responses[0].partitions {
             assert_eq!((data.error_code, data.high_watermark), (0, BATCHES));
             let offset = &mut offsets[usize::try_from(data.partition_index).unwrap()];
@@ -37,6 +38,7 @@ fn replay(broker: &Broker) {
                 *offset += 1;
             }
         }
+        assert_ne!(offsets, requested, "finished partitions keep the others waiting");
     }
 }
 

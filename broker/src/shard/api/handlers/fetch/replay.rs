@@ -20,9 +20,10 @@ use crate::shard::context::{Context, PartitionId};
 const QUANTUM_BYTES: u64 = 4 * BLOCK_BYTES as u64;
 /// A read counts as at least this many bytes, because it returns a whole batch.
 const READ_BYTES_MIN: u64 = 16 << 10;
-/// A partition that the client no longer requests keeps its place for this long, in milliseconds. The
-/// Java consumer omits a partition until the application has taken its records.
-const ABSENT_MS: u64 = 1_000;
+/// The bounds and the first value of [`Pace::grace_ms`].
+const GRACE_MS_MIN: u64 = 2 * EMPTY_WAIT_MS;
+const GRACE_MS_MAX: u64 = 1_000;
+const GRACE_MS_FIRST: u64 = 100;
 /// A fetch that gets nothing for that reason waits at most this long, in milliseconds.
 const EMPTY_WAIT_MS: u64 = 10;
 /// A connection gives up its share after this many milliseconds without a compressed read.
@@ -48,7 +49,40 @@ impl Request {
 struct Admission {
     cached_bytes: u64,
     read_bytes: u64,
-    used_at: Mono,
+}
+
+/// Learns how soon a client requests a partition again.
+///
+/// The Java consumer omits a partition until the application has taken its records. A reader that
+/// has reached the end of its range omits it for good, and must not wait long for the next ones.
+#[derive(Debug)]
+struct Pace {
+    /// The recent reads whose partition has not been requested since.
+    read_at: BTreeMap<PartitionId, Mono>,
+    /// How long an omitted partition keeps its place: twice the longest recent absence.
+    grace_ms: u64,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self { read_at: BTreeMap::new(), grace_ms: GRACE_MS_FIRST }
+    }
+}
+
+impl Pace {
+    fn on_fetch(&mut self, now: Mono, is_requested: impl Fn(PartitionId) -> bool) {
+        let returned = self.read_at.extract_if(.., |id, _| is_requested(*id));
+        if let Some(earliest) = returned.map(|(_, read_at)| read_at).min() {
+            let absent_ms = now.since(earliest) / 1_000_000;
+            let decayed_ms = self.grace_ms * 7 / 8;
+            self.grace_ms = (2 * absent_ms).max(decayed_ms).clamp(GRACE_MS_MIN, GRACE_MS_MAX);
+        }
+        self.read_at.retain(|_, read_at| now < read_at.plus_ms(GRACE_MS_MAX));
+    }
+
+    fn expects(&self, now: Mono, id: PartitionId) -> bool {
+        self.read_at.get(&id).is_some_and(|read_at| now < read_at.plus_ms(self.grace_ms))
+    }
 }
 
 /// The partitions that one connection is replaying.
@@ -57,15 +91,17 @@ struct Rotation {
     admitted: BTreeMap<PartitionId, Admission>,
     /// The partition that was admitted last.
     latest: Option<PartitionId>,
+    pace: Pace,
 }
 
 impl Rotation {
     /// Returns the partitions to read now. `requests` must be sorted by id.
     fn choose(&mut self, now: Mono, requests: &[Request], share_bytes: u64) -> Vec<PartitionId> {
         let is_requested = |id| requests.binary_search_by_key(&id, |request| request.id).is_ok();
+        self.pace.on_fetch(now, is_requested);
         self.admitted.retain(|id, admission| {
             admission.read_bytes < QUANTUM_BYTES
-                && (is_requested(*id) || now < admission.used_at.plus_ms(ABSENT_MS))
+                && (is_requested(*id) || self.pace.expects(now, *id))
         });
 
         let mut used: u64 = self.admitted.values().map(|admission| admission.cached_bytes).sum();
@@ -90,15 +126,14 @@ impl Rotation {
 
             used += cached_bytes;
             self.latest = Some(request.id);
-            self.admitted
-                .insert(request.id, Admission { cached_bytes, read_bytes: 0, used_at: now });
+            self.admitted.insert(request.id, Admission { cached_bytes, read_bytes: 0 });
         }
 
         let mut chosen = Vec::new();
         for (id, admission) in &mut self.admitted {
             if let Ok(index) = requests.binary_search_by_key(id, |request| request.id) {
                 admission.read_bytes += u64::from(requests[index].bytes_max).max(READ_BYTES_MIN);
-                admission.used_at = now;
+                self.pace.read_at.insert(*id, now);
                 chosen.push(*id);
             }
         }
@@ -149,6 +184,16 @@ impl Replays {
             Replay { rotation, share: cx.segment_files.cache().share(), used_at: now }
         });
         replay.used_at = now;
+
+        // A partition that has passed its compressed segments makes way at once.
+        for (_, entry) in subscription.parts.active() {
+            let part = &entry.state;
+            let is_replayed = part.may_decode || part.done().is_some_and(|done| done.is_deferred);
+            if let Some(id) = part.id.filter(|_| !is_replayed) {
+                replay.rotation.admitted.remove(&id);
+            }
+        }
+
         let chosen = replay.rotation.choose(now, &requests, replay.share.bytes() as u64);
         cx.counters.replay_reads_deferred.add((requests.len() - chosen.len()) as u64);
 
@@ -217,11 +262,26 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_the_client_omits_keeps_its_place_for_a_while() {
+    fn an_omitted_partition_keeps_its_place_for_twice_the_clients_usual_absence() {
+        for (absent_ms, grace_ms) in [(0, GRACE_MS_MIN), (150, 300), (900, GRACE_MS_MAX)] {
+            let mut rotation = Rotation::default();
+            for round in 0..=21 {
+                choose(&mut rotation, round * absent_ms, 0..3, SHARE_BYTES);
+            }
+
+            let ends_ms = 21 * absent_ms + grace_ms;
+            assert!(choose(&mut rotation, ends_ms - 1, 3..7, SHARE_BYTES).is_empty());
+            assert_eq!(choose(&mut rotation, ends_ms, 3..7, SHARE_BYTES), [3, 4, 5]);
+        }
+    }
+
+    #[test]
+    fn a_partition_that_returns_after_losing_its_place_extends_the_grace() {
         let mut rotation = Rotation::default();
         choose(&mut rotation, 0, 0..7, SHARE_BYTES);
+        assert_eq!(choose(&mut rotation, GRACE_MS_FIRST, 3..7, SHARE_BYTES), [3, 4, 5]);
 
-        assert!(choose(&mut rotation, ABSENT_MS - 1, 3..7, SHARE_BYTES).is_empty());
-        assert_eq!(choose(&mut rotation, ABSENT_MS, 3..7, SHARE_BYTES), [3, 4, 5]);
+        assert!(choose(&mut rotation, 400, 0..3, SHARE_BYTES).is_empty());
+        assert_eq!(rotation.pace.grace_ms, 800);
     }
 }

@@ -7,7 +7,9 @@ use millrace_engine::{
 };
 use millrace_replication::controller::{is_internal_topic, mirror, tier};
 use millrace_replication::{BrokerId, Image};
+use millrace_wire::Uuid;
 
+use crate::config::topic::compresses;
 use crate::config::{self, TopicConfig, View, setting};
 use crate::setup::Setup;
 
@@ -36,6 +38,15 @@ pub(crate) fn view<'a>(setup: &'a Setup, image: &'a Image) -> View<'a> {
         statics: &setup.statics,
         broker: image.broker_config(BrokerId(setup.node_id)),
         cluster: image.cluster_config(),
+    }
+}
+
+/// Returns the test for a topic that does not compress its segments.
+pub(crate) fn is_plain<'a>(setup: &'a Setup, image: &'a Image) -> impl Fn(Uuid) -> bool {
+    let view = view(setup, image);
+    move |id| {
+        let topic = image.topic_by_id(id);
+        topic.is_some_and(|topic| !compresses(&view, image.topic_config(&topic.name)))
     }
 }
 

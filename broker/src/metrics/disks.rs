@@ -9,7 +9,6 @@ use millrace_net::messages::api_versions::{AffectedPartition, BalancerFigure, Fi
 use millrace_replication::Image;
 use millrace_wire::{PartitionId, Uuid};
 
-use crate::config::topic::compresses;
 use crate::config::topic_config;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
@@ -93,14 +92,9 @@ fn jobs(setup: &Setup, image: &Image, shards: &[&Counters]) -> Vec<FindingReport
 
 /// Returns a finding for each disk whose replicas could not be copied onto an equal one.
 fn originals(setup: &Setup, image: &Image) -> Vec<FindingReport> {
-    let view = topic_config::view(setup, image);
-    let is_plain = |id: Uuid| {
-        let topic = image.topic_by_id(id);
-        topic.is_some_and(|topic| !compresses(&view, image.topic_config(&topic.name)))
-    };
-
+    let is_plain = topic_config::is_plain(setup, image);
     let findings = setup.shared.limits.savings.own().into_iter().filter_map(|disk| {
-        let bytes = disk.excess(is_plain)?;
+        let bytes = disk.excess(&is_plain)?;
         Some(FindingReport {
             check: NodeCheck::OriginalsExceedDisk.name().to_owned(),
             summary: format!(

@@ -13,6 +13,7 @@ mod faults;
 mod following;
 mod history;
 mod image_changes;
+mod incoming;
 mod inherited;
 mod leading;
 mod losses;

@@ -91,6 +91,30 @@ fn a_compaction_that_would_fill_the_disk_waits_until_there_is_room() {
 }
 
 #[test]
+fn compactions_that_fit_only_singly_leave_a_fifth_of_the_disk_free() {
+    let Some(volume) = Volume::create(Filesystem::Ext4, 128) else { return };
+    let dir = volume.path().join("data");
+    let broker = start(&dir, &[]);
+    broker.connect().create_topic(TOPIC, 2, &[]);
+    let mut connection = broker.connect();
+    for offset in 0..400_i64 {
+        let key = offset.to_be_bytes();
+        let records = single_record(crate::support::now_ms(), Some(&key), Some(&value_at(offset)));
+        (0..2).for_each(|index| _ = connection.append_with_retries(TOPIC, index, &records));
+    }
+    wait_until("both partitions are compressed", || {
+        broker.metric("millrace_segment_compression_saved_bytes") > 66_000_000
+    });
+    assert!(broker.stop());
+
+    occupy(&volume, "ballast", 46 << 20);
+    let compacted = ["log.cleanup.policy=compact", "log.cleaner.backoff.ms=100"];
+    let broker = start(&dir, &with_settings(&[], &compacted));
+    wait_until("both compactions wait", || broker.metric("millrace_jobs_awaiting_room") == 2);
+    assert_eq!(broker.metric("millrace_compaction_bytes_written_total"), 0);
+}
+
+#[test]
 fn a_block_is_repaired_without_space_and_a_lost_table_waits_for_it() {
     let Some(volume) = Volume::create(Filesystem::Ext4, 64) else { return };
     let dir = volume.path().join("data");

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use millrace_engine::{Shortfall, SpaceLevel, SpaceUse};
+use millrace_engine::{Shortfall, SpaceLevel};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use tracing::warn;
@@ -143,7 +143,7 @@ impl Partition {
         {
             *high_watermark = reported;
         }
-        self.copy_room(cx)
+        self.copy_room(cx).min(self.move_room(cx).unwrap_or(u64::MAX))
     }
 
     /// Whether the replica has been in sync on its disk. If it is now, that is recorded.
@@ -160,13 +160,6 @@ impl Partition {
         cx.setup.shared.limits.disks.with(cx.first_dir_on_disk(self.log_dir), |disk| {
             disk.is_changed |= is_in_sync && disk.history.partitions.insert(self.id);
             disk.history.partitions.contains(&self.id)
-        })
-    }
-
-    fn is_being_added(&self, cx: &Context) -> bool {
-        let own_id = BrokerId(cx.setup.node_id);
-        cx.partition_metadata(self.id).is_some_and(|metadata| {
-            metadata.adding_replicas.contains(&own_id) && !metadata.isr.contains(&own_id)
         })
     }
 
@@ -211,48 +204,8 @@ impl Partition {
         }
     }
 
-    /// Whether a replica that is being added fits beside the other reservations. If all copied at once,
-    /// they could use the room up before any has finished. The size is only an estimate, so the first
-    /// one always fits.
-    fn is_move_admitted(&self, cx: &Context) -> bool {
-        let budget = &cx.disk_budgets[self.log_dir];
-        let room = Room::for_moves(budget).min(self.copy_room(cx));
-        if room == 0 || budget.usage().level != SpaceLevel::Ample {
-            return false;
-        }
-
-        let reserved = budget.reserved_growth_bytes();
-        let bytes = self.missing_bytes(cx);
-        self.replica.as_ref().is_some_and(|replica| replica.incoming.is_some())
-            || reserved == 0
-            || bytes == 0
-            || reserved.saturating_add(bytes) <= room
-    }
-
-    /// Like [`Self::awaited_room`], before a fetch. An admitted move reserves what it has yet to copy.
-    #[cold]
-    pub(super) fn reserve_room(&mut self, cx: &Context) -> Option<Wait> {
-        let wait = self.awaited_room(cx);
-        let is_admitted = wait.is_none() && self.is_being_added(cx);
-        let bytes = if is_admitted { self.missing_bytes(cx) } else { 0 };
-
-        if let Some(replica) = &mut self.replica
-            && let Some(budget) = cx.disk_budgets.get(self.log_dir)
-        {
-            let previous = replica.incoming.take().map(|space| *space);
-            if bytes > 0
-                && let Some(mut space) =
-                    previous.or_else(|| budget.reserve(cx.id, SpaceUse::Growth, 0).ok())
-            {
-                space.renew(bytes);
-                replica.incoming = Some(Box::new(space));
-            }
-        }
-        wait
-    }
-
     /// Returns how many of the partition's records a follower lacks. Its first fetch shows that.
-    fn missing_records(&self) -> u64 {
+    pub(super) fn missing_records(&self) -> u64 {
         let role = self.replica.as_ref().map(|replica| &replica.role);
         let Some(Role::Following { high_watermark, .. }) = role else { return 0 };
 
@@ -261,11 +214,11 @@ impl Partition {
         later + log.log_start_offset().0.abs_diff(log.partition_start_offset().0)
     }
 
-    fn local_records(&self) -> u64 {
+    pub(super) fn local_records(&self) -> u64 {
         self.log.log_end_offset().0.abs_diff(self.log.local_start_offset().0)
     }
 
-    fn missing_original_bytes(&self) -> u64 {
+    pub(super) fn missing_original_bytes(&self) -> u64 {
         let record_bytes = self.log.retained_bytes().div_ceil(self.local_records().max(1));
         record_bytes.saturating_mul(self.missing_records())
     }

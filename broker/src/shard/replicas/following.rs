@@ -855,6 +855,10 @@ impl Replicas {
                 let offset = Offset(listed.offset);
                 if listed.error_code != 0 || listed.offset < 0 {
                     *state = State::BackingOff(cx.now.mono.plus_ms(SEEK_BACKOFF_MS));
+                } else if *state == State::Trimming && partition.should_undo_move(cx, offset) {
+                    *state = State::Truncating;
+                    partition.begin_truncation();
+                    partition.log.truncate_to(Offset(0), &mut cx.ops);
                 } else if *state == State::Trimming {
                     partition.record_listing(cx.now.mono);
                     // Records that were deleted on the leader free space here, too.
@@ -929,7 +933,7 @@ impl Partition {
     }
 
     /// Whether the log ends below the high watermark that its current leader has sent.
-    fn is_below_high_watermark(&self) -> bool {
+    pub(super) fn is_below_high_watermark(&self) -> bool {
         let role = self.replica.as_ref().map(|replica| &replica.role);
         let end = self.log.log_end_offset().0;
         matches!(role, Some(Role::Following { high_watermark, .. }) if *high_watermark > end)

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use millrace_engine::catch_up::CatchUp;
-use millrace_engine::{LeaderEpoch, Offset, SpaceReservation};
+use millrace_engine::{LeaderEpoch, Offset};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, ShardId};
 use millrace_net::ErrorCode;
@@ -26,6 +26,7 @@ use crate::shard::context::{
 use crate::shard::network::Network;
 use crate::shard::replicas::copies::{Wait, publish_waiting_copies};
 use crate::shard::replicas::deletions::Deletions;
+use crate::shard::replicas::incoming::Incoming;
 use crate::shard::replicas::inherited::InheritedBatches;
 use crate::shard::replicas::throttles::{Backlog, ThrottledSides};
 use crate::shard::replicas::{LogNotice, ReplicaEvent, ReplicaNotice, Replicas};
@@ -82,8 +83,8 @@ pub(crate) struct Replica {
     /// This is set while the balancer adds the replica.
     pub(super) backlog: Option<Box<Backlog>>,
     pub(super) catch_up: CatchUp,
-    /// The disk space that the replica has yet to fill, while a reassignment adds it.
-    pub(super) incoming: Option<Box<SpaceReservation>>,
+    /// This may be set while a reassignment adds the replica.
+    pub(super) incoming: Option<Box<Incoming>>,
     /// The latest two times from a write until the ISR had it.
     pub(super) replication_ns: [u64; 2],
     /// Whether the partition is in the list of those that the next periodic check examines.
@@ -257,6 +258,9 @@ impl Replicas {
         if cx.settings.retention_disk_percent.is_some() {
             // The node may stop before the next survey records this.
             partition.has_been_in_sync(cx);
+        }
+        if !metadata.isr.contains(&own_id) {
+            partition.growth_marks.set(None);
         }
         let Some(replica) = &mut partition.replica else { return };
         if !metadata.adding_replicas.contains(&own_id) || metadata.isr.contains(&own_id) {
@@ -504,6 +508,7 @@ impl Replicas {
         let mut ahead = 0;
         let mut waiting = 0;
         let mut without_room = 0;
+        let mut needed_bytes = 0_u64;
         let mut waiting_copies = Vec::new();
         for partition in self.partitions.iter() {
             let Some(replica) = &partition.replica else { continue };
@@ -516,7 +521,10 @@ impl Replicas {
                     followed += 1;
                     ahead += u64::from(*is_ahead);
                     if out_of_sync > 0 {
-                        without_room += u64::from(partition.awaited_room(cx) == Some(Wait::Move));
+                        if partition.awaited_room(cx) == Some(Wait::Move) {
+                            without_room += 1;
+                            needed_bytes = needed_bytes.saturating_add(partition.move_bytes(cx));
+                        }
                         waiting_copies.extend(partition.waiting_copy(cx));
                     }
                 }
@@ -527,6 +535,7 @@ impl Replicas {
         if without_room > cx.counters.replicas_awaiting_room.get() {
             warn!(
                 target: target::REPLICATION,
+                event = "move_awaits_room", needed_bytes,
                 "{without_room} replicas that are moving to this broker wait for room on its disk"
             );
         }

@@ -29,8 +29,12 @@ impl Partition {
         let log = &self.log;
         let now = cx.now.mono;
         let end = log.log_end_offset().0;
-        // A replica that catches up grows faster than its partition.
-        let previous = if self.is_outside_isr(cx) { None } else { self.growth_marks.get() };
+        // A replica that catches up grows faster than its partition. Leaving the ISR clears its marks.
+        if self.is_outside_isr(cx) {
+            return 0;
+        }
+
+        let previous = self.growth_marks.get();
         let GrowthMarks([mut older, mut newer]) = previous.unwrap_or(GrowthMarks([(now, end); 2]));
         if newer.0.plus_ms(GROWTH_WINDOW_MS) <= now {
             older = std::mem::replace(&mut newer, (now, end));

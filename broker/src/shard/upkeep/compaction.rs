@@ -19,17 +19,18 @@ pub(super) mod checkpoints;
 pub(crate) mod pace;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_engine::{
-    CompactionEvent, CompactionLimits, CompactionReport, Log, MapRules, SpaceReservation, SpaceUse,
+    CompactionEvent, CompactionLimits, CompactionReport, Log, MapRules, Shortfall,
+    SpaceReservation, SpaceUse,
 };
 use millrace_io::budget::Reservation;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, ShardId};
 use tracing::{debug, error, warn};
 
-use crate::config::setting;
+use crate::config::{setting, topic_config};
 use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Partitions;
@@ -38,6 +39,7 @@ use crate::shard::upkeep::compaction::checkpoints::CleanerKey;
 use crate::shard::upkeep::compaction::pace::Pace;
 use crate::shard::upkeep::waits::{Waits, Work};
 use crate::shard::upkeep::{Timer, UpkeepMessage};
+use crate::shared::limits::Room;
 
 /// A compaction step that takes longer than this is logged as stalled.
 const STALL_MS: u64 = 60_000;
@@ -53,6 +55,8 @@ const READ_BYTES_MAX: u32 = 1 << 20;
 /// A compaction that has run out of space keeps its output for this long, in milliseconds. Removing the
 /// segments that it has replaced may free enough.
 const SPACE_WAIT_MS: u64 = 2_000;
+/// While the originals of all logs would not fit, compaction leaves one of this many parts of the disk free.
+const KEPT_FREE_PARTS: u64 = 5;
 /// The highest load factor of the key map.
 const LOAD_PERCENT_MAX: u8 = 95;
 
@@ -89,6 +93,22 @@ fn worst_case(cx: &Context, log: &Log) -> (SpaceUse, u64) {
         0 => (SpaceUse::Temporary, log.size_bytes().min(log.spec().config.segment_bytes.into())),
         saved => (SpaceUse::Growth, saved),
     }
+}
+
+/// Returns how much the compaction of compressed segments may add to a disk. The bytes stay, so logs
+/// that cannot all be compacted must not use up the disk one after the other.
+fn expansion_bytes_max(cx: &Context, dir: usize) -> u64 {
+    let Some(budget) = cx.disk_budgets.get(dir) else { return u64::MAX };
+    let name = &cx.setup.log_dirs[cx.first_dir_on_disk(dir)].name;
+    let is_plain = topic_config::is_plain(&cx.setup, &cx.image);
+    let disks = cx.setup.shared.limits.savings.own();
+    if disks.iter().any(|disk| disk.dir == *name && disk.excess(&is_plain).is_none()) {
+        return u64::MAX;
+    }
+
+    let usage = budget.expected_usage();
+    let spare_bytes = usage.free_bytes.saturating_sub(usage.total_bytes / KEPT_FREE_PARTS);
+    spare_bytes.min(Room::for_originals(budget))
 }
 
 /// The compaction state of one shard.
@@ -391,9 +411,18 @@ impl CompactionsMut<'_> {
 
         let backoff_ms = self.state.settings(cx).backoff_ms;
         wanted.sort_by_key(|(rank, ..)| *rank);
+        let mut expansions = BTreeMap::new();
         for (_, slot, partition, dirty_offsets) in wanted {
             let (usage, bytes) = worst_case(cx, &partition.log);
-            match cx.reserve_space(partition.log_dir, usage, bytes) {
+            let bytes_max = if usage == SpaceUse::Growth {
+                *expansions
+                    .entry(partition.log_dir)
+                    .or_insert_with(|| expansion_bytes_max(cx, partition.log_dir))
+            } else {
+                u64::MAX
+            };
+            let reserve = |()| cx.reserve_space(partition.log_dir, usage, bytes);
+            match Shortfall::check(bytes, bytes_max).and_then(reserve) {
                 Ok(space) => {
                     return Some(Candidate { id: partition.id, slot, dirty_offsets, space });
                 }

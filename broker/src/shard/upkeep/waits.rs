@@ -84,9 +84,11 @@ impl Waits {
 
     /// Logs the waits that have ended, and publishes the others.
     pub(super) fn publish(&mut self, cx: &Context, partitions: &Partitions) {
-        self.0.retain(|(id, _), (job, until)| {
+        self.0.retain(|(id, work), (job, until)| {
             let Some(partition) = partitions.get(*id) else { return false };
-            let has_ended = *until <= cx.now.mono;
+            let is_needless =
+                *work == Work::Compaction && !partition.log.spec().config.cleanup_compact;
+            let has_ended = is_needless || *until <= cx.now.mono;
             if has_ended {
                 let name = partition.name();
                 info!(target: target::STORAGE, partition = name, "the {} no longer waits for disk space", job.work);

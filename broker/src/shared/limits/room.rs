@@ -25,9 +25,8 @@ impl Room {
     /// Returns the room for a replica that moves here, to which tiered copies give way.
     pub(crate) fn for_moves(budget: &DiskBudget) -> u64 {
         let logs = budget.logs();
-        let room = Self::new(budget.usage(), logs.bytes);
-        let room = Self { stored: logs.bytes.saturating_sub(logs.tiered_bytes), ..room };
-        // The copy continues until the next measurement.
+        let room = Self::new(budget.expected_usage(), logs.bytes).without(logs.tiered_bytes);
+        // The disk must not reach its limit as soon as producers write.
         room.spare().saturating_sub(room.tolerance() / 2)
     }
 
@@ -38,12 +37,17 @@ impl Room {
         usage.growth_bytes_max().min(room.spare().saturating_add(room.tolerance()))
     }
 
+    /// Returns the room once `bytes` of the logs are gone.
+    pub(crate) const fn without(self, bytes: u64) -> Self {
+        Self { stored: self.stored.saturating_sub(bytes), ..self }
+    }
+
     /// Takes what compression will save out of the excess, so that it is not deleted. Enough
     /// excess remains to keep producers and compression itself working meanwhile.
     pub(crate) fn expecting(self, saving: u64, headroom: u64) -> Self {
         let working_space = self.tolerance().max(4 * headroom);
         let waived = saving.min(self.excess()).min(self.reserve.saturating_sub(working_space));
-        Self { stored: self.stored.saturating_sub(waived), ..self }
+        self.without(waived)
     }
 
     pub(crate) const fn excess(self) -> u64 {

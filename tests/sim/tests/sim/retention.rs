@@ -31,7 +31,7 @@ fn a_flood_on_equal_disks_is_trimmed_without_a_refused_write() {
 }
 
 #[test]
-fn a_move_waits_for_room() {
+fn a_move_waits_for_room_and_is_undone_before_another_topic_loses_records() {
     check(4);
 }
 
@@ -78,6 +78,11 @@ fn clocks_that_step_together_expire_nothing() {
 #[test]
 fn a_shortened_replica_is_not_emptied_while_its_leader_is_silent() {
     check(13);
+}
+
+#[test]
+fn stalled_copies_do_not_make_the_partitions_that_are_in_sync_pay() {
+    check(14);
 }
 
 #[test]

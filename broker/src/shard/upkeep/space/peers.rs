@@ -87,6 +87,11 @@ impl Peers {
         self.received.get(&broker).is_some_and(|received| received.is_valid(now))
     }
 
+    /// Whether all replicas of a broker have been in sync on their disks.
+    pub(super) fn is_complete(&self, broker: BrokerId) -> bool {
+        self.received.get(&broker).is_some_and(|received| received.arriving.is_empty())
+    }
+
     pub(super) fn is_any_lacking(&self, now: Mono) -> bool {
         self.received.values().any(|received| received.lacks_room(now))
     }

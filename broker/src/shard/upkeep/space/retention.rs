@@ -14,7 +14,7 @@ use millrace_replication::BrokerId;
 use tracing::{info, warn};
 
 use super::SpaceMessage;
-use super::decision::{Evidence, moves_start};
+use super::decision::{Evidence, PeerRoom, moves_start};
 use super::history::{FILE_NAME, HistoryFile};
 use super::peers::{Peers, REPORT_MS, VALID_MS};
 use super::policy::{self, Choice};
@@ -201,6 +201,7 @@ impl Rounds {
         let stored = budget.logs().bytes;
         let free_bytes = usage.free_bytes.saturating_add(survey.freeing_bytes);
         self.room = Room::new(DiskUsage { free_bytes, ..usage }, stored)
+            .without(survey.moving_bytes)
             .expecting(survey.saving_bytes, usage.headroom_bytes());
         let size_bytes = cx.setup.shared.limits.disks.with(dir, |disk| disk.history.size_bytes);
         self.own_limit = OwnLimit::new(usage, stored, size_bytes);
@@ -259,6 +260,10 @@ impl Rounds {
             self.before_deletions.map_or(0, |(stored, _)| stored.saturating_sub(self.room.stored));
 
         let own_id = BrokerId(cx.setup.node_id);
+        let is_copying = self.arriving.iter().any(|id| {
+            cx.partition_metadata(*id).is_some_and(|found| !found.adding_replicas.contains(&own_id))
+        });
+
         let mut outcome = Outcome::default();
         let mut evictions = BTreeMap::new();
         for &Choice { partition: id, end, bytes, eviction } in choices {
@@ -276,7 +281,14 @@ impl Rounds {
                 .iter()
                 .filter(|broker| **broker != own_id && !metadata.adding_replicas.contains(broker));
             let room = |broker: &BrokerId| {
-                peers.room(cx, id, *broker, freed, self.room.capacity, &self.shortages)
+                match peers.room(cx, id, *broker, freed, self.room.capacity, &self.shortages) {
+                    // A new disk could choose only among the partitions that it has finished, and
+                    // those would pay for all. A broker with every replica makes the choice instead.
+                    PeerRoom::Lacking if is_copying && peers.is_complete(*broker) => {
+                        PeerRoom::Enough
+                    }
+                    room => room,
+                }
             };
             let evidence = Evidence {
                 has_been_in_sync: !self.arriving.contains(&id),

@@ -28,6 +28,8 @@ pub(crate) struct Survey {
     pub(super) extra_bytes: u64,
     /// The bytes that are already being deleted.
     pub(super) freeing_bytes: u64,
+    /// The unfinished moves, which are undone instead of deleting records.
+    pub(super) moving_bytes: u64,
     /// The bytes that compression is expected to free.
     pub(super) saving_bytes: u64,
     /// Whether some logs are missing, because they are being opened or truncated.
@@ -44,6 +46,7 @@ impl Survey {
         self.topics.extend(other.topics);
         self.extra_bytes += other.extra_bytes;
         self.freeing_bytes += other.freeing_bytes;
+        self.moving_bytes += other.moving_bytes;
         self.saving_bytes += other.saving_bytes;
         self.is_partial |= other.is_partial;
     }
@@ -91,8 +94,12 @@ impl UpkeepMut<'_> {
                 survey.extra_bytes += retained;
                 survey.arriving.insert(partition.id);
             }
-            // Text usually shrinks to less than a quarter.
-            survey.saving_bytes += backlog_bytes / 4 * 3;
+            if partition.may_undo_move(cx) {
+                survey.moving_bytes += retained;
+            } else {
+                // Text usually shrinks to less than a quarter.
+                survey.saving_bytes += backlog_bytes / 4 * 3;
+            }
 
             let Partition { id, log, .. } = partition;
             let config = &log.spec().config;

@@ -3,6 +3,7 @@
 //! The invariant is that one node's trouble deletes nothing ([`Guard`]). The opposite must
 //! hold too: full disks are trimmed without a refused write, and old records expire.
 
+use std::ops::Range;
 use std::path::Path;
 
 use millrace_broker::metrics::counters::{Counter, Counters};
@@ -40,7 +41,7 @@ const DAY_MS: i64 = 86_400_000;
 type Part = fn(&mut Run, usize) -> Checked;
 
 /// Consecutive seeds play these in turn. Each gets the index of the troubled node.
-const PARTS: [(&str, Part); 14] = [
+const PARTS: [(&str, Part); 15] = [
     ("foreign file", Run::foreign_file),
     ("shortened leader", Run::shortened_leader),
     ("small disk", Run::small_disk),
@@ -55,6 +56,7 @@ const PARTS: [(&str, Part); 14] = [
     ("equal other files", Run::equal_other_files),
     ("stepped clocks", Run::stepped_clocks),
     ("shortened survivor", Run::shortened_survivor),
+    ("stalled copies", Run::stalled_copies),
 ];
 
 /// Checks between any two steps that no partition has lost a record.
@@ -193,6 +195,16 @@ impl Run {
     /// Writes to random partitions, with the time of node `clock`.
     fn fill(&mut self, topic: &'static str, mib: usize, clock: usize) -> Checked {
         let count = self.cluster.image().topic(topic).map_or(1, |topic| topic.partitions().count());
+        self.fill_partitions(topic, 0..count, mib, clock)
+    }
+
+    fn fill_partitions(
+        &mut self,
+        topic: &'static str,
+        indexes: Range<usize>,
+        mib: usize,
+        clock: usize,
+    ) -> Checked {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(
             self.cluster.nodes[clock].world.now().wall.0,
@@ -203,7 +215,8 @@ impl Run {
         let batch = builder.build().expect("it is not compressed");
 
         for _ in 0..(mib << 20) / RECORD_BYTES {
-            let index = i32::try_from(self.cluster.rng.index(count)).expect("there are few");
+            let index = indexes.start + self.cluster.rng.index(indexes.len());
+            let index = i32::try_from(index).expect("there are few");
             self.write(Target::Leader(topic, index), topic, index, batch.clone())?;
             self.pause(20)?;
         }
@@ -418,6 +431,27 @@ impl Run {
         Ok(())
     }
 
+    /// A new disk with a foreign file is in sync for one partition, whose records are the newest of the topic.
+    fn stalled_copies(&mut self, troubled: usize) -> Checked {
+        self.guard = None;
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        self.fill_partitions(TOPIC, 1..REPLICAS, 24, 0)?;
+        self.replace_disk(troubled, DISK_BYTES)?;
+        let faults = Faults { disk_bytes_max: 5 * MIB, ..Faults::none() };
+        self.cluster.nodes[troubled].world.set_faults(faults);
+        self.idle(15)?;
+
+        self.fill_partitions(TOPIC, 0..1, 1, 0)?;
+        let is_member = |partition: &Partition| partition.isr.contains(&id_of(troubled));
+        let memberships = partitions(&self.cluster).map(is_member);
+        require(memberships.eq([true, false, false]), "only the new partition is in sync")?;
+
+        self.fill_partitions(TOPIC, 1..REPLICAS, 12, 0)?;
+        let mut logs = self.cluster.nodes[next(troubled)].logs_of(TOPIC);
+        let is_whole = |(index, log): (i32, &Log)| index != 0 || log.log_start_offset().0 == 0;
+        require(logs.all(is_whole), "the oldest records go first")
+    }
+
     fn replaced_disk(&mut self, troubled: usize) -> Checked {
         self.guard = None;
         self.create_on(TOPIC, 0, REPLICAS)?;
@@ -531,6 +565,14 @@ impl Run {
         let waiting =
             gauge(&self.cluster.nodes[troubled], |counters| &counters.replicas_awaiting_room);
         require(waiting == 1, "the move waits")?;
+
+        let copied_bytes = |cluster: &Cluster| -> u64 {
+            cluster.nodes[troubled].logs_of(OTHER_TOPIC).map(|(_, log)| log.size_bytes()).sum()
+        };
+        require(copied_bytes(&self.cluster) > MIB, "the move has begun")?;
+        self.fill_undisturbed(7)?;
+        self.idle(15)?;
+        require(copied_bytes(&self.cluster) == 0, "the copy makes way for producers")?;
 
         self.cluster.nodes[troubled].set_disk_size(4 * DISK_BYTES);
         self.until("the move ends", |cluster| {

@@ -70,16 +70,20 @@ impl Handler<'_> {
         let others = reported.filter(|(broker, _)| only.is_none() && *broker != own_id);
 
         for (broker, disk) in own.chain(others) {
-            let is_affected =
-                disk.topics.keys().any(|id| will_be_plain(*id) && compresses_now(*id));
-            if is_affected && let Some(bytes) = disk.excess(will_be_plain) {
+            let affected =
+                disk.topics.iter().filter(|(id, _)| will_be_plain(**id) && compresses_now(**id));
+            let largest = affected.max_by_key(|(_, bytes)| **bytes);
+            if let Some(topic) = largest.and_then(|(id, _)| image.topic_by_id(*id))
+                && let Some(bytes) = disk.excess(will_be_plain)
+            {
                 let reason = format!(
                     "this change ends segment compression. The original records take {} MB more, \
                      and {} on node {broker} has room for {} MB. Make room first, for example with \
-                     retention.bytes",
+                     retention.bytes on topic {}",
                     bytes.div_ceil(1_000_000),
                     disk.dir,
-                    disk.room_bytes / 1_000_000
+                    disk.room_bytes / 1_000_000,
+                    topic.name
                 );
                 return Err(failure(REFUSAL, &reason));
             }

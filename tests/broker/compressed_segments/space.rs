@@ -100,7 +100,7 @@ fn compactions_that_fit_only_singly_leave_a_fifth_of_the_disk_free() {
     for offset in 0..400_i64 {
         let key = offset.to_be_bytes();
         let records = single_record(crate::support::now_ms(), Some(&key), Some(&value_at(offset)));
-        (0..2).for_each(|index| _ = connection.append_with_retries(TOPIC, index, &records));
+        (0..2).for_each(|index| connection.append_with_retries(TOPIC, index, &records));
     }
     wait_until("both partitions are compressed", || {
         broker.metric("millrace_segment_compression_saved_bytes") > 66_000_000

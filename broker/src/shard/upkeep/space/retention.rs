@@ -281,14 +281,11 @@ impl Rounds {
                 .iter()
                 .filter(|broker| **broker != own_id && !metadata.adding_replicas.contains(broker));
             let room = |broker: &BrokerId| {
-                match peers.room(cx, id, *broker, freed, self.room.capacity, &self.shortages) {
-                    // A new disk could choose only among the partitions that it has finished, and
-                    // those would pay for all. A broker with every replica makes the choice instead.
-                    PeerRoom::Lacking if is_copying && peers.is_complete(*broker) => {
-                        PeerRoom::Enough
-                    }
-                    room => room,
-                }
+                let room = peers.room(cx, id, *broker, freed, self.room.capacity, &self.shortages);
+                // A new disk could choose only among the partitions that it has finished, and those
+                // would pay for all. A broker with every replica makes the choice instead.
+                let defers = room == PeerRoom::Lacking && is_copying && peers.is_complete(*broker);
+                if defers { PeerRoom::Enough } else { room }
             };
             let evidence = Evidence {
                 has_been_in_sync: !self.arriving.contains(&id),

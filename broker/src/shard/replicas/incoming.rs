@@ -49,8 +49,7 @@ impl Partition {
         if let Some(Incoming::Undone { bytes, .. }) = self.incoming() {
             *bytes
         } else if self.findings.compression == Compression::Untried && self.is_open() {
-            // Text usually shrinks to less than a quarter.
-            self.missing_original_bytes() / 4
+            self.missing_original_bytes() / sizes::TEXT_PARTS
         } else {
             self.missing_bytes(cx)
         }

@@ -10,6 +10,9 @@ pub(crate) fn scale(bytes: u64, part: u64, whole: u64) -> u64 {
     scaled.and_then(|scaled| u64::try_from(scaled).ok()).unwrap_or(bytes)
 }
 
+/// Text usually shrinks to less than one of this many parts.
+pub(crate) const TEXT_PARTS: u64 = 4;
+
 /// Estimates what original bytes take if they shrink like the log's compressed segments.
 pub(crate) fn as_compressed(cx: &Context, log: &Log, bytes: u64) -> u64 {
     let sizes = cx.segment_files.catalog().sizes(&log.spec().dir);

@@ -97,8 +97,7 @@ impl UpkeepMut<'_> {
             if partition.may_undo_move(cx) {
                 survey.moving_bytes += retained;
             } else {
-                // Text usually shrinks to less than a quarter.
-                survey.saving_bytes += backlog_bytes / 4 * 3;
+                survey.saving_bytes += backlog_bytes / sizes::TEXT_PARTS * (sizes::TEXT_PARTS - 1);
             }
 
             let Partition { id, log, .. } = partition;

@@ -189,7 +189,7 @@ impl Replays {
         for (_, entry) in subscription.parts.active() {
             let part = &entry.state;
             let is_replayed = part.may_decode || part.done().is_some_and(|done| done.is_deferred);
-            if let Some(id) = part.id.filter(|_| !is_replayed) {
+            if !is_replayed && let Some(id) = part.id {
                 replay.rotation.admitted.remove(&id);
             }
         }

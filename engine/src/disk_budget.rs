@@ -154,6 +154,8 @@ struct State {
     usage: DiskUsage,
     /// The settled bytes of all shards when the measurement began.
     measured_bytes: u64,
+    /// Whether the latest measurement was discarded. The next one is then accepted in any case.
+    is_repeating: bool,
     logs: LogTotals,
     /// The settled bytes of all shards when the logs were counted.
     counted_bytes: u64,
@@ -232,6 +234,10 @@ impl DiskBudget {
         self.lock().measured_bytes
     }
 
+    fn admitted_bytes(&self) -> u64 {
+        self.accounts.iter().map(|account| account.admitted.load(Relaxed)).sum()
+    }
+
     fn settled_bytes(&self) -> u64 {
         self.accounts.iter().map(|account| account.settled.load(Relaxed)).sum()
     }
@@ -248,6 +254,12 @@ impl DiskBudget {
         let (total_bytes, free_bytes) = measure().unwrap_or_default();
 
         let mut state = self.lock();
+        if !state.is_repeating && self.is_inconclusive(&state, free_bytes, settled) {
+            state.is_repeating = true;
+            return self.request_measurement();
+        }
+
+        state.is_repeating = false;
         state.measured_bytes = settled;
         state.usage.total_bytes = total_bytes;
         state.usage.free_bytes = free_bytes;
@@ -255,6 +267,17 @@ impl DiskBudget {
         state.usage.level = DiskUsage { free_bytes, ..state.usage }.next_level();
         state.usage.measurements += 1;
         self.renew_allowances(&state);
+    }
+
+    /// Returns whether a measurement would stop producers only because of the writes that overlapped it.
+    /// It may have seen those already, and the estimate then counts them twice.
+    fn is_inconclusive(&self, state: &State, free_bytes: u64, settled_bytes: u64) -> bool {
+        let headroom = state.usage.headroom_bytes();
+        let overlapping_bytes = self.admitted_bytes().saturating_sub(settled_bytes);
+
+        self.estimate_free(state) > headroom
+            && free_bytes > headroom
+            && free_bytes - headroom <= overlapping_bytes
     }
 
     /// Counts bytes that were written without admission, as by a compaction.
@@ -336,9 +359,8 @@ impl DiskBudget {
             return u64::MAX;
         }
 
-        let admitted: u64 =
-            self.accounts.iter().map(|account| account.admitted.load(Relaxed)).sum();
-        state.usage.free_bytes.saturating_sub(admitted.saturating_sub(state.measured_bytes))
+        let unmeasured_bytes = self.admitted_bytes().saturating_sub(state.measured_bytes);
+        state.usage.free_bytes.saturating_sub(unmeasured_bytes)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -49,6 +49,35 @@ fn queued_batches_of_all_shards_stop_at_the_headroom() {
 }
 
 #[test]
+fn writes_that_overlap_a_measurement_do_not_stop_producers() {
+    let budget = budget(14 * MIB);
+    let mut rig = rig_on(&budget, 0, LogConfig::default());
+
+    budget.measure(|| {
+        budget.record_written(ShardId(1), 6 * MIB);
+        Some((TOTAL, 8 * MIB))
+    });
+
+    assert!(rig.append(&batch(1, 10, 0)).is_ok());
+}
+
+#[test]
+fn a_second_measurement_stops_producers_if_their_queued_batches_no_longer_fit() {
+    let budget = budget(20 * MIB);
+    let mut rig = rig_on(&budget, 0, LogConfig::default());
+    let large = batch(1, 100_000, 0);
+    for _ in 0..60 {
+        assert!(rig.queue(&large).outcome.is_ok());
+    }
+
+    // Another file has taken the space.
+    budget.measure(|| Some((TOTAL, 8 * MIB)));
+    budget.measure(|| Some((TOTAL, 8 * MIB)));
+
+    assert_eq!(rig.queue(&large).outcome, Err(AppendError::NoSpace));
+}
+
+#[test]
 fn the_headroom_is_open_to_internal_logs_and_half_of_it_to_followers() {
     for (free_bytes, admits_follower) in [(3 * MIB, true), (2 * MIB, false)] {
         let budget = budget(free_bytes);

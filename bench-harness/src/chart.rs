@@ -55,6 +55,23 @@ pub struct Chart {
     pub marks: Vec<(f64, String)>,
 }
 
+/// A measured point, which is drawn on top of the lines.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Dot {
+    /// The index of the series whose colour it has.
+    pub(crate) series: usize,
+    pub(crate) at: (f64, f64),
+    pub(crate) shape: Shape,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    Disc,
+    Cross,
+    /// A large circle, which highlights another dot.
+    Ring,
+}
+
 /// Where a chart is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Frame {
@@ -189,13 +206,18 @@ impl Ranged for Span {
 impl Chart {
     /// Returns the chart as SVG. `size` is the width and the height in pixels.
     pub(crate) fn svg(&self, size: (u32, u32), frame: Frame) -> String {
+        self.svg_with(&[], size, frame)
+    }
+
+    /// Like [`Self::svg`], with dots within the range of the lines.
+    pub(crate) fn svg_with(&self, dots: &[Dot], size: (u32, u32), frame: Frame) -> String {
         let mut svg = String::new();
-        self.draw(SVGBackend::with_string(&mut svg, size).into_drawing_area(), frame)
+        self.draw(SVGBackend::with_string(&mut svg, size).into_drawing_area(), dots, frame)
             .expect("drawing into a string does not fail");
         svg
     }
 
-    fn draw(&self, root: DrawingArea<SVGBackend<'_>, Shift>, frame: Frame) -> Drawn {
+    fn draw(&self, root: DrawingArea<SVGBackend<'_>, Shift>, dots: &[Dot], frame: Frame) -> Drawn {
         let (width, _) = root.dim_in_pixel();
         let gap = f64::from(LABEL_PIXELS) / f64::from(width);
         let x_ticks = if width > 500 { 8 } else { 4 };
@@ -243,6 +265,16 @@ impl Chart {
                 .draw_series(LineSeries::new(thinned(&series.points), style))?
                 .label(&series.name)
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], style));
+        }
+
+        for dot in dots {
+            let colour = COLOURS[dot.series % COLOURS.len()];
+            let outline = colour.stroke_width(2);
+            match dot.shape {
+                Shape::Disc => chart.draw_series([Circle::new(dot.at, 3, colour.filled())])?,
+                Shape::Cross => chart.draw_series([Cross::new(dot.at, 4, outline)])?,
+                Shape::Ring => chart.draw_series([Circle::new(dot.at, 8, outline)])?,
+            };
         }
 
         if is_standalone {

@@ -5,10 +5,13 @@
 
 pub mod figure;
 mod max;
+mod maxima;
 mod versus;
 
 pub(crate) use max::against_throughput;
 pub use max::max_page;
+pub use maxima::maxima_page;
+pub(crate) use maxima::p99_by_throughput;
 pub(crate) use versus::comparison_charts;
 pub use versus::versus_page;
 

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use bars::BarChart;
 use millrace_load::stats::Spread;
 
-use crate::chart::{Axis, Chart, Frame, Scale, Series};
+use crate::chart::{Axis, Chart, Dot, Frame, Scale, Series};
 use crate::compare::SuiteResult;
 use crate::html::escape;
 use crate::report::Report;
@@ -63,10 +63,14 @@ impl<'a> Plots<'a> {
     }
 
     pub(crate) fn lines(&mut self, title: &str, chart: &Chart) -> Result<()> {
+        self.dotted_lines(title, chart, &[])
+    }
+
+    pub(crate) fn dotted_lines(&mut self, title: &str, chart: &Chart, dots: &[Dot]) -> Result<()> {
         if chart.series.iter().all(|series| series.points.is_empty()) {
             return Ok(());
         }
-        self.svg(title, &chart.svg(SIZE, Frame::Standalone))
+        self.svg(title, &chart.svg_with(dots, SIZE, Frame::Standalone))
     }
 
     pub(crate) fn bars(&mut self, chart: &BarChart) -> Result<()> {

@@ -15,7 +15,7 @@ use crate::plot::{Plots, marked};
 use crate::report::{Report, canary_table, figures_table, read_json};
 use crate::run::max::Maximum;
 use crate::run::result::RunResult;
-use crate::run::text::tried_figures;
+use crate::run::text::{maxima_figures, tried_figures};
 use crate::suites::{Costs, cost_figures};
 use crate::table::Table;
 use crate::versus::{Comparison, cpu_s_per_gb};
@@ -44,11 +44,14 @@ pub enum Results {
 impl Results {
     /// Reads a report.
     pub fn read(path: &Path) -> Result<Self> {
-        let json: Value = read_json(path).context("expected a report that --json wrote")?;
+        Self::from_json(read_report(path)?).with_context(|| not_a_report(path))
+    }
+
+    fn from_json(json: Value) -> serde_json::Result<Self> {
         // A report has no type tag, so its kind is recognized by its fields.
         let has = |field| json.pointer(field).is_some();
 
-        let results = if has("/0/sides") {
+        if has("/0/sides") {
             from_value(json).map(Self::Comparison)
         } else if json.is_array() {
             from_value(json).map(Self::Runs)
@@ -64,8 +67,7 @@ impl Results {
             from_value(json).map(Self::Suites)
         } else {
             from_value(json).map(Self::Budgets)
-        };
-        results.with_context(|| format!("{} is not a report that --json wrote", path.display()))
+        }
     }
 
     /// Draws the report into `dir`, and returns the paths of the SVG files.
@@ -120,6 +122,30 @@ impl Results {
         }
         Ok(plots.files)
     }
+}
+
+/// Draws the report at `path` into `dir`, and returns the paths of the SVG files. That may also be the
+/// report of `max` on several targets, for which [`Results`] has no variant.
+pub fn draw_report(path: &Path, dir: &Path) -> Result<Vec<PathBuf>> {
+    let json = read_report(path)?;
+    if json.pointer("/0/tried").is_none() {
+        return Results::from_json(json).with_context(|| not_a_report(path))?.draw(dir);
+    }
+
+    let maxima: Vec<Maximum> = from_value(json).with_context(|| not_a_report(path))?;
+    let (chart, dots) = html::p99_by_throughput(&maxima);
+    let mut plots = Plots::create(dir)?;
+    plots.dotted_lines(&chart.title, &chart, &dots)?;
+    plots.table(&figures_table(&maxima_figures(&maxima)))?;
+    Ok(plots.files)
+}
+
+fn read_report(path: &Path) -> Result<Value> {
+    read_json(path).context("expected a report that --json wrote")
+}
+
+fn not_a_report(path: &Path) -> String {
+    format!("{} is not a report that --json wrote", path.display())
 }
 
 fn cpu_chart(comparison: &Comparison) -> BarChart {

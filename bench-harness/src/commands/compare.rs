@@ -22,9 +22,7 @@ use millrace_load::workloads::Load;
 
 use super::output::{FileArgs, check_outputs};
 use super::run::{progress_bar, show_second, stop_flag};
-use super::target::{
-    GeneratorArgs, Launcher, TargetKind, profile_target, security_in, target_inputs,
-};
+use super::target::{GeneratorArgs, Launcher, profile_target, security_in, target_inputs};
 use super::{PlanArgs, load_inputs, load_named};
 use crate::{BrokerArgs, PlacementArgs, print_line};
 
@@ -117,11 +115,6 @@ fn number_repeated_names(loads: &mut [Load]) {
     }
 }
 
-/// Splits a list of temporary brokers. In an address, commas separate the brokers of one cluster.
-fn split_targets(text: &str) -> Vec<&str> {
-    if text.contains([':', '@', '=']) { vec![text] } else { text.split(',').collect() }
-}
-
 /// Gives a plan the warm-up and the duration of one run among several. `client` overrides the plan's.
 pub(super) fn default_timing(plan: Plan, client: Option<Client>) -> Plan {
     let restarts_broker = matches!(plan.fault, Some(Fault::Kill | Fault::Full { .. }));
@@ -159,18 +152,7 @@ pub(crate) fn versus_command(
     inputs.extend(target_inputs(&args.target, &args.profile, args.command_config.as_deref()));
     check_outputs(files.paths(), &inputs)?;
 
-    let mut named: Vec<(String, TargetKind)> = Vec::new();
-    for text in args.target.iter().flat_map(|text| split_targets(text)) {
-        let (name, kind) = launcher.parse(text, brokers)?;
-        // A repeated name is numbered, as in "kafka (2)".
-        let namesakes = named.iter().filter(|(other, _)| other.split(" (").next() == Some(&name));
-        let name = match namesakes.count() {
-            0 => name,
-            count => format!("{name} ({})", count + 1),
-        };
-        named.push((name, kind));
-    }
-
+    let named = launcher.parse_all(&args.target, brokers)?;
     let config = args.command_config.as_deref();
     // With only profiles, the file need not be complete, because it is merged with each of them.
     let security = security_in(if named.is_empty() { None } else { config })?;

@@ -12,7 +12,14 @@ const MAIN: [(&str, &[&str]); 6] = [
             "-b millrace --workload orders.yaml --duration 60",
         ],
     ),
-    ("max", &["-b localhost:9092 --p99 20", "--profile staging --workload logs --json max.json"]),
+    (
+        "max",
+        &[
+            "-b localhost:9092 --p99 20",
+            "--profile staging --workload logs --json max.json",
+            "-b millrace,kafka --workload logs --html max.html",
+        ],
+    ),
     (
         "compare",
         &[

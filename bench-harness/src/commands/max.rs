@@ -1,25 +1,27 @@
-//! The `max` command, which finds the highest sustainable rate of a broker.
+//! The `max` command, which finds the highest sustainable rate of one or more brokers.
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use indicatif::ProgressBar;
-use millrace_bench::html::max_page;
-use millrace_bench::run::max::{Event, MaxOptions, find};
+use millrace_bench::html::{max_page, maxima_page};
+use millrace_bench::report::figures_table;
+use millrace_bench::run::max::{Event, MaxOptions, Maximum, find_each};
 use millrace_bench::run::search::Bound;
 use millrace_bench::run::text;
+use millrace_bench::units::short;
 use millrace_load::plan::{Pace, Plan};
 use millrace_text::units;
 
 use super::output::FileArgs;
 use super::run::{progress_bar, show_second, stop_flag};
-use super::target::SingleTargetArgs;
+use super::target::LaunchArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
 use crate::print_line;
 
 #[derive(Args)]
 pub(crate) struct MaxArgs {
     #[command(flatten)]
-    target: SingleTargetArgs,
+    target: LaunchArgs,
     /// The p99 latency limit in ms, measured from a record's scheduled send to its acknowledgement.
     #[arg(long, value_name = "MS", default_value_t = 20.0, value_parser = units::millis::<f64>)]
     p99: f64,
@@ -72,34 +74,32 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
 
     let stop = stop_flag()?;
     let bar = progress_bar()?;
-    let maximum =
-        args.target.with(args.files.paths(), args.workload.inputs(&plan), &stop, |target| {
-            find(target, &plan, options, &stop, |event| match event {
+    let inputs = args.workload.inputs(&plan);
+    let maxima = args.target.with_all(args.files.paths(), inputs, &stop, |targets| {
+        find_each(targets, &plan, options, &stop, |target, event| {
+            let prefix =
+                if targets.len() > 1 { format!("{} ", target.name) } else { String::new() };
+            match event {
                 Event::Second(rate, progress) => {
-                    show_second(
-                        &bar,
-                        &format!("{}/s", millrace_bench::units::short(rate)),
-                        progress,
-                    );
+                    show_second(&bar, &format!("{prefix}{}/s", short(rate)), progress);
                 }
-                Event::RateTrial(tried) => report(&bar, &text::tried_line(tried)),
-            })
-        });
+                Event::RateTrial(tried) => report(&bar, &(prefix + &text::tried_line(tried))),
+            }
+        })
+    });
     bar.finish_and_clear();
-    let maximum = maximum?;
+    let maxima = maxima?;
 
     // A closed pipe must not prevent the files, nor a full disk the report.
-    let written = args.files.write(&maximum, || max_page(&maximum));
-    if let Some(reported) = maximum.confirmation().or(maximum.tried.last()) {
-        print_line(&format!("\n{}", text::report(&reported.result)))?;
+    let written;
+    if let [maximum] = maxima.as_slice() {
+        written = args.files.write(maximum, || max_page(maximum));
+        print_maximum(maximum)?;
+    } else {
+        written = args.files.write(&maxima, || maxima_page(&maxima));
+        print_maxima(&maxima)?;
     }
-    print_line(&text::maximum_line(&maximum))?;
-    if maximum.rate.is_some()
-        && let Some(limit) = maximum.limit()
-    {
-        print_line(&format!("limit at higher rates: {}", limit.description()))?;
-    }
-    if maximum.generator_limit.is_some() {
+    if maxima.iter().any(|maximum| maximum.generator_limit.is_some()) {
         print_line(
             "Give the generator more --threads or its own machine, or start at a lower --rate.",
         )?;
@@ -107,6 +107,27 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
 
     written?;
     args.files.announce()
+}
+
+fn print_maximum(maximum: &Maximum) -> Result<()> {
+    if let Some(reported) = maximum.reported() {
+        print_line(&format!("\n{}", text::report(reported)))?;
+    }
+    print_line(&text::maximum_line(maximum))?;
+    if maximum.rate.is_some()
+        && let Some(limit) = maximum.limit()
+    {
+        print_line(&format!("limit at higher rates: {}", limit.description()))?;
+    }
+    Ok(())
+}
+
+fn print_maxima(maxima: &[Maximum]) -> Result<()> {
+    let figures = text::maxima_figures(maxima);
+    if figures.rows.is_empty() {
+        return print_line("interrupted before a rate was tested");
+    }
+    print_line(&format!("\n{}", figures_table(&figures)))
 }
 
 /// Prints a line above the progress bar.

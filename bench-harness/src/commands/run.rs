@@ -14,7 +14,7 @@ use millrace_bench::run::{self, Progress, jvm, text};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::output::FileArgs;
-use super::target::SingleTargetArgs;
+use super::target::LaunchArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
 use crate::{print_line, warn};
 
@@ -24,7 +24,7 @@ const MANY_TOPICS: usize = 1_000;
 #[derive(Args)]
 pub(crate) struct RunArgs {
     #[command(flatten)]
-    target: SingleTargetArgs,
+    target: LaunchArgs,
     #[command(flatten)]
     workload: WorkloadArgs,
     #[command(flatten)]

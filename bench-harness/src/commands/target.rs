@@ -1,6 +1,7 @@
 //! Resolves the targets on the command line, and starts the temporary brokers among them.
 
 use std::path::{Path, PathBuf};
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -42,7 +43,8 @@ const SETTINGS: [&str; 3] =
 #[derive(Args, Clone, Debug)]
 pub(super) struct TargetArgs {
     /// The HOST:PORT of the broker, or of any broker in a cluster. For `run` and `max`, `millrace`,
-    /// `kafka`, `script@FILE` and the other targets of `compare` start a temporary one.
+    /// `kafka`, `script@FILE` and the other targets of `compare` start a temporary one. `max` takes
+    /// several targets, as `compare` does.
     #[arg(
         short,
         long,
@@ -51,7 +53,7 @@ pub(super) struct TargetArgs {
         value_name = "HOST:PORT",
         required_unless_present = "profile"
     )]
-    bootstrap: Option<String>,
+    bootstrap: Vec<String>,
     /// Use the addresses and properties of this profile; see `millrace profile`.
     #[arg(long, value_name = "NAME")]
     profile: Option<String>,
@@ -69,21 +71,27 @@ pub(super) struct TargetArgs {
 impl TargetArgs {
     /// Returns the files that describe the target.
     pub(super) fn inputs(&self) -> Vec<PathBuf> {
-        target_inputs(
-            self.bootstrap.as_slice(),
-            self.profile.as_slice(),
-            self.command_config.as_deref(),
-        )
+        target_inputs(&self.bootstrap, self.profile.as_slice(), self.command_config.as_deref())
+    }
+
+    fn has_several(&self) -> bool {
+        self.bootstrap.iter().flat_map(|text| split_targets(text)).count() > 1
+    }
+
+    /// Returns the target that the profile and the properties file describe.
+    fn configured(&self) -> Result<Target> {
+        let config = self.command_config.as_deref();
+        match &self.profile {
+            Some(name) => profile_target(name, config),
+            None => Ok(Target { security: security_in(config)?, ..Target::default() }),
+        }
     }
 
     pub(super) fn target(&self) -> Result<Target> {
-        let config = self.command_config.as_deref();
-        let mut target = match &self.profile {
-            Some(name) => profile_target(name, config)?,
-            None => Target { security: security_in(config)?, ..Target::default() },
-        };
+        ensure!(!self.has_several(), "only `max` and `compare` take several targets");
 
-        if let Some(bootstrap) = &self.bootstrap {
+        let mut target = self.configured()?;
+        if let Some(bootstrap) = self.bootstrap.first() {
             target.bootstrap.clone_from(bootstrap);
             // The profile's name stands for its own addresses.
             target.name.clear();
@@ -165,9 +173,9 @@ impl GeneratorArgs {
     }
 }
 
-/// The one target of `run` or `max`.
+/// The target of `run`, or the targets of `max`.
 #[derive(Args)]
-pub(super) struct SingleTargetArgs {
+pub(super) struct LaunchArgs {
     #[command(flatten)]
     target: TargetArgs,
     /// The directory under which a temporary broker stores its data.
@@ -177,7 +185,10 @@ pub(super) struct SingleTargetArgs {
     generators: GeneratorArgs,
 }
 
-impl SingleTargetArgs {
+const GENERATORS_NEED_ADDRESS: &str =
+    "--generators needs the address of a running broker; `table --hosts` starts brokers for them";
+
+impl LaunchArgs {
     /// Calls `measure` with the target, if `outputs` pass [`check_outputs`]. A temporary broker
     /// runs only for that call.
     pub(super) fn with<'a, T>(
@@ -194,25 +205,58 @@ impl SingleTargetArgs {
             check_outputs(outputs, &inputs)?;
             return measure(&Target { generators: self.generators.prepare()?, ..target });
         }
-        ensure!(
-            self.generators.generators.is_empty(),
-            "--generators needs the address of a running broker; `table --hosts` starts brokers for them"
-        );
+        ensure!(self.generators.generators.is_empty(), GENERATORS_NEED_ADDRESS);
 
-        let mut launcher =
-            Launcher::new(&PlacementArgs { dir: self.dir.clone(), no_pin: true, json: None })?;
+        let mut launcher = self.launcher()?;
         // The outputs may be in the directory that the launcher has just created.
         check_outputs(outputs, &inputs)?;
 
-        let brokers = BrokerArgs {
-            backends: vec!["auto".to_owned()],
-            shards: vec![1],
-            ..BrokerArgs::default()
-        };
-        let (name, kind) = launcher.parse(&target.bootstrap, &brokers)?;
+        let (name, kind) = launcher.parse(&target.bootstrap, &default_brokers())?;
         let name = if target.name.is_empty() { name } else { target.name };
         measure(&launcher.start(name, kind, &target.security, stop)?)
     }
+
+    /// Like [`Self::with`], for one or more targets.
+    pub(super) fn with_all<'a, T>(
+        &self,
+        outputs: impl Iterator<Item = &'a PathBuf>,
+        mut inputs: Vec<PathBuf>,
+        stop: &AtomicBool,
+        measure: impl FnOnce(&[Target]) -> Result<T>,
+    ) -> Result<T> {
+        if !self.target.has_several() {
+            return self.with(outputs, inputs, stop, |target| measure(slice::from_ref(target)));
+        }
+        ensure!(
+            self.target.name.is_empty() && self.target.pid.is_none(),
+            "--name and --pid describe one target; name each of several as NAME=TARGET"
+        );
+
+        let security = self.target.configured()?.security;
+        let mut launcher = self.launcher()?;
+        inputs.extend(self.target.inputs());
+        check_outputs(outputs, &inputs)?;
+
+        let named = launcher.parse_all(&self.target.bootstrap, &default_brokers())?;
+        let are_running = named.iter().all(|(_, kind)| matches!(kind, TargetKind::Address(_)));
+        ensure!(are_running || self.generators.generators.is_empty(), GENERATORS_NEED_ADDRESS);
+
+        let generators = self.generators.prepare()?;
+        let mut targets = Vec::new();
+        for (name, kind) in named {
+            let target = launcher.start(name, kind, &security, stop)?;
+            targets.push(Target { generators: generators.clone(), ..target });
+        }
+        measure(&targets)
+    }
+
+    fn launcher(&self) -> Result<Launcher> {
+        Launcher::new(&PlacementArgs { dir: self.dir.clone(), no_pin: true, json: None })
+    }
+}
+
+fn default_brokers() -> BrokerArgs {
+    BrokerArgs { backends: vec!["auto".to_owned()], shards: vec![1], ..BrokerArgs::default() }
 }
 
 /// Starts temporary brokers. Each runs until its target and the launcher have been dropped.
@@ -261,6 +305,26 @@ impl Launcher {
         let server = server.context(failure)?;
         let bootstrap = server.addr().to_string();
         Ok(Target { bootstrap, managed: Some(Arc::new(ManagedServer::new(server))), ..target })
+    }
+
+    /// Parses the values of a repeated flag. A repeated name is numbered, as in "kafka (2)".
+    pub(super) fn parse_all(
+        &self,
+        values: &[String],
+        brokers: &BrokerArgs,
+    ) -> Result<Vec<(String, TargetKind)>> {
+        let mut named: Vec<(String, TargetKind)> = Vec::new();
+        for text in values.iter().flat_map(|text| split_targets(text)) {
+            let (name, kind) = self.parse(text, brokers)?;
+            let namesakes =
+                named.iter().filter(|(other, _)| other.split(" (").next() == Some(&name));
+            let name = match namesakes.count() {
+                0 => name,
+                count => format!("{name} ({})", count + 1),
+            };
+            named.push((name, kind));
+        }
+        Ok(named)
     }
 
     /// Parses `[NAME=]TARGET`, and returns the target's name in reports and its kind.
@@ -313,6 +377,11 @@ impl Launcher {
         };
         Ok((name, kind))
     }
+}
+
+/// Splits a list of temporary brokers. In an address, commas separate the brokers of one cluster.
+fn split_targets(text: &str) -> Vec<&str> {
+    if text.contains([':', '@', '=']) { vec![text] } else { text.split(',').collect() }
 }
 
 /// Splits `[NAME=]TARGET`. The name is empty if there is none.

@@ -4,11 +4,15 @@
 use std::fmt::Write as _;
 
 use super::escape;
-use crate::chart::{COLOURS, Chart, Frame};
+use crate::chart::{COLOURS, Chart, Dot, Frame};
 
 impl Chart {
     /// Returns the chart as an HTML figure with its title and legend.
     pub fn html(&self) -> String {
+        self.html_with(&[])
+    }
+
+    pub(crate) fn html_with(&self, dots: &[Dot]) -> String {
         let mut out = String::new();
         // Writing to a string does not fail.
         let _written = write!(
@@ -30,7 +34,7 @@ impl Chart {
 
         for (class, size) in [("wide", (760, 260)), ("narrow", (340, 230))] {
             let title = escape(&self.title);
-            let svg = self.svg(size, Frame::Embedded);
+            let svg = self.svg_with(dots, size, Frame::Embedded);
             let _written = write!(
                 out,
                 "<div class=\"{class}\" role=\"img\" aria-label=\"{title}\">{svg}</div>"

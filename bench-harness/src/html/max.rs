@@ -11,33 +11,39 @@ use crate::units::short;
 
 /// Returns the HTML report of a search.
 pub fn max_page(maximum: &Maximum) -> String {
-    let Some(last) = maximum.tried.last() else {
-        return Page { title: "No rate was tested".to_owned(), ..Page::default() }.html(&[]);
-    };
-    let reported = maximum.confirmation().unwrap_or(last);
+    let Some(reported) = maximum.reported() else { return empty_page() };
+
     let page = Page {
-        title: format!("{}: {}", reported.result.target, maximum_line(maximum)),
-        lead: plan_line(&reported.result.plan),
+        title: format!("{}: {}", reported.target, maximum_line(maximum)),
+        lead: plan_line(&reported.plan),
         tables: vec![tried_figures(maximum)],
         charts: vec![against_throughput(maximum)],
     };
-    page.html(std::slice::from_ref(&reported.result))
+    page.html(std::slice::from_ref(reported))
+}
+
+pub(super) fn empty_page() -> String {
+    Page { title: "No rate was tested".to_owned(), ..Page::default() }.html(&[])
+}
+
+/// Returns one trial of each rate that ran to completion, by ascending rate. If a rate was tested
+/// several times, its last trial counts, as it did in the search.
+pub(super) fn completed_trials(maximum: &Maximum) -> Vec<&RateTrial> {
+    let is_complete =
+        |trial: &&RateTrial| trial.result.publish.count > 0 && !trial.result.is_interrupted;
+    let mut trials: Vec<&RateTrial> = maximum.tried.iter().rev().filter(is_complete).collect();
+    trials.sort_by(|left, right| left.rate.total_cmp(&right.rate));
+    trials.dedup_by_key(|trial| trial.rate.to_bits());
+    trials
 }
 
 /// Returns a chart of latency by tested rate.
 pub(crate) fn against_throughput(maximum: &Maximum) -> Chart {
+    let trials = completed_trials(maximum);
     let line = |name: &str, figure: fn(&Latency) -> f64| {
-        let completed =
-            |trial: &&RateTrial| trial.result.publish.count > 0 && !trial.result.is_interrupted;
-        let completed = maximum.tried.iter().filter(completed);
-        let mut points: Vec<(f64, f64)> =
-            completed.map(|trial| (trial.rate, figure(&trial.result.publish).max(1.0))).collect();
-        // If a rate was tested twice, the better result counts, as it did in the search.
-        points.sort_by(|(rate_a, us_a), (rate_b, us_b)| {
-            rate_a.total_cmp(rate_b).then(us_a.total_cmp(us_b))
-        });
-        points.dedup_by_key(|(rate, _)| rate.to_bits());
-        Series { name: name.to_owned(), points }
+        let points =
+            trials.iter().map(|trial| (trial.rate, figure(&trial.result.publish).max(1.0)));
+        Series { name: name.to_owned(), points: points.collect() }
     };
 
     // A trial that failed the rate check has a point too, but its latency only reflects its length.

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use millrace_load::plan::{Pace, Plan};
 use serde::{Deserialize, Serialize};
 
-use super::result::{Progress, RunResult, Second};
+use super::result::{Progress, RunResult, Second, Verdict};
 use super::search::{Bound, Limit, Next, Search};
 use super::target::Target;
 use super::{jvm, run};
@@ -78,6 +78,11 @@ impl Maximum {
         self.tried.iter().rev().find(|trial| trial.is_confirmation && trial.limit.is_none())
     }
 
+    /// Returns the run that a report shows in detail: the confirmation, or else the last one.
+    pub fn reported(&self) -> Option<&RunResult> {
+        self.confirmation().or(self.tried.last()).map(|trial| &trial.result)
+    }
+
     /// Returns the reason for the most recent failure.
     pub fn limit(&self) -> Option<&Limit> {
         self.tried.iter().rev().find_map(|trial| trial.limit.as_ref())
@@ -107,64 +112,134 @@ pub fn find(
     stop: &AtomicBool,
     mut report: impl FnMut(Event<'_>),
 ) -> Result<Maximum> {
+    let targets = std::slice::from_ref(target);
+    let mut maxima = find_each(targets, plan, options, stop, |_, event| report(event))?;
+    Ok(maxima.pop().expect("each target has a result"))
+}
+
+/// Like [`find`], for several targets. They take turns after each run, in the order A-B-B-A, so a
+/// change of the machine affects all alike. Their rates are equal until the first one fails.
+pub fn find_each(
+    targets: &[Target],
+    plan: &Plan,
+    options: MaxOptions,
+    stop: &AtomicBool,
+    mut report: impl FnMut(&Target, Event<'_>),
+) -> Result<Vec<Maximum>> {
     ensure!(plan.producers > 0, "the search needs at least one producer");
     ensure!(
         options.start > 0.0 && options.precision > 0.0,
         "the starting rate and the precision must be above 0"
     );
 
-    let warmup = jvm::warm_up(target, plan, stop, |progress| {
-        report(Event::Second(options.start, progress));
-    })?;
+    let mut searches = Vec::new();
+    for target in targets {
+        let warmup = jvm::warm_up(target, plan, stop, |progress| {
+            report(target, Event::Second(options.start, progress));
+        })?;
+        searches.push(TargetSearch::new(target, options, warmup));
+    }
 
-    let mut generator_limit = None;
-    let mut search = Search::new(options.start, options.precision);
-    let mut tried: Vec<RateTrial> = Vec::new();
-    let rate = loop {
-        let (rate, seconds) = match search.next() {
+    let mut unfinished: Vec<&mut TargetSearch<'_>> = searches.iter_mut().collect();
+    while !unfinished.is_empty() {
+        for search in &mut unfinished {
+            let target = search.target;
+            search.test_next_rate(plan, stop, |event| report(target, event))?;
+        }
+        unfinished.retain(|search| !search.is_finished() && !stop.load(Ordering::Relaxed));
+        unfinished.reverse();
+    }
+    Ok(searches.into_iter().map(TargetSearch::into_maximum).collect())
+}
+
+/// The search on one target.
+struct TargetSearch<'a> {
+    target: &'a Target,
+    options: MaxOptions,
+    /// The check of a JVM's warm-up, which each result repeats.
+    warmup: Option<Verdict>,
+    search: Search,
+    tried: Vec<RateTrial>,
+    generator_limit: Option<f64>,
+}
+
+impl<'a> TargetSearch<'a> {
+    const fn new(target: &'a Target, options: MaxOptions, warmup: Option<Verdict>) -> Self {
+        let search = Search::new(options.start, options.precision);
+        Self { target, options, warmup, search, tried: Vec::new(), generator_limit: None }
+    }
+
+    fn is_finished(&self) -> bool {
+        matches!(self.search.next(), Next::Done(_)) || self.tried.len() >= TRIES_MAX
+    }
+
+    /// Runs the rate that the search selects, and records the outcome unless `stop` is set.
+    fn test_next_rate(
+        &mut self,
+        plan: &Plan,
+        stop: &AtomicBool,
+        mut report: impl FnMut(Event<'_>),
+    ) -> Result<()> {
+        let MaxOptions { bound, confirm_s, .. } = self.options;
+        let next = self.search.next();
+        let (rate, duration_s) = match next {
             Next::Probe(rate) => (rate, plan.duration_s),
-            Next::Confirm(rate) => (rate, options.confirm_s.max(plan.duration_s)),
-            Next::Done(rate) => break rate,
+            Next::Confirm(rate) => (rate, confirm_s.max(plan.duration_s)),
+            Next::Done(_) => return Ok(()),
         };
-        let is_confirmation = matches!(search.next(), Next::Confirm(_));
-        let pace = Pace::constant(rate);
-        let plan = Plan { pace, duration_s: seconds, ..plan.clone() };
+        let plan = Plan { pace: Pace::constant(rate), duration_s, ..plan.clone() };
 
-        let mut result = run_at_rate(target, &plan, options.bound, stop, |progress| {
+        let mut result = run_at_rate(self.target, &plan, bound, stop, |progress| {
             report(Event::Second(rate, progress));
         })?;
-        if stop.load(Ordering::Relaxed) || tried.len() >= TRIES_MAX {
-            break None;
+        if stop.load(Ordering::Relaxed) {
+            return Ok(());
         }
-        result.add_warmup(warmup.clone());
+        result.add_warmup(self.warmup.clone());
 
-        let limit = options.bound.limit_of(&result);
+        let limit = bound.limit_of(&result);
         ensure!(
-            limit.is_some() || !is_burst(&plan, rate, options.bound),
+            limit.is_some() || !is_burst(&plan, rate, bound),
             "--records ends a run at {rate:.0} records/s too soon to test that rate; raise or omit it"
         );
 
+        let is_confirmation = matches!(next, Next::Confirm(_));
+        let trial = RateTrial { rate, is_confirmation, limit, result };
+        self.advance(&trial);
+        report(Event::RateTrial(&trial));
+        self.tried.push(trial);
+        Ok(())
+    }
+
+    /// Passes the outcome of a trial to the search, unless the rate must be tested again.
+    fn advance(&mut self, trial: &RateTrial) {
+        let RateTrial { rate, limit, result, .. } = trial;
+        let bound = self.options.bound;
+
         // A narrow miss may be noise. It is not recorded, so the search repeats the rate once.
-        let is_close =
-            result.publish.p99 < RETRY_FACTOR * options.bound.p99_us && !result.is_interrupted;
-        let is_retry = tried.last().is_some_and(|last| last.rate.to_bits() == rate.to_bits());
+        let is_close = result.publish.p99 < RETRY_FACTOR * bound.p99_us && !result.is_interrupted;
+        let is_retry = self.tried.last().is_some_and(|last| last.rate.to_bits() == rate.to_bits());
         let is_conclusive = limit.is_none() || !is_close || is_retry;
 
-        if limit.as_ref().is_some_and(|limit| options.bound.is_generator_limit(limit, &result)) {
+        if limit.as_ref().is_some_and(|limit| bound.is_generator_limit(limit, result)) {
             // One disturbed run must not end the search, so the rate is tested twice.
             if is_retry {
-                search.cap();
-                generator_limit = Some(rate);
+                self.search.cap();
+                self.generator_limit = Some(*rate);
             }
         } else if is_conclusive {
-            search.record(limit.is_none());
+            self.search.record(limit.is_none());
         }
+    }
 
-        tried.push(RateTrial { rate, is_confirmation, limit, result });
-        report(Event::RateTrial(&tried[tried.len() - 1]));
-    };
-    let is_interrupted = !matches!(search.next(), Next::Done(_));
-    Ok(Maximum { options, rate, tried, generator_limit, is_interrupted })
+    fn into_maximum(self) -> Maximum {
+        let Self { options, search, tried, generator_limit, .. } = self;
+        let (rate, is_interrupted) = match search.next() {
+            Next::Done(rate) => (rate, false),
+            Next::Probe(_) | Next::Confirm(_) => (None, true),
+        };
+        Maximum { options, rate, tried, generator_limit, is_interrupted }
+    }
 }
 
 /// Returns whether the record limit ends a run so soon that a broker could be a tenth slower than

@@ -8,6 +8,7 @@ use super::max::{Maximum, RateTrial};
 use super::result::{Latency, Percentiles, RunResult, Second};
 use super::stock::changed_properties;
 use crate::figures::Figures;
+use crate::plot::marked;
 use crate::units::{bytes, short, time};
 
 /// Describes a plan in one line.
@@ -266,6 +267,22 @@ pub fn maximum_line(maximum: &Maximum) -> String {
         short(*rate),
         bytes(volume)
     )
+}
+
+/// Returns the table of the results of several targets. It omits those that tested no rate.
+pub fn maxima_figures(maxima: &[Maximum]) -> Figures {
+    let columns = ["target", "result", "limit at higher rates"];
+    let rows = maxima.iter().filter_map(|maximum| {
+        let reported = maximum.reported()?;
+        let limit = maximum.limit().map_or("", |limit| limit.description());
+        let result = marked(&maximum_line(maximum), reported.failed_checks());
+        Some(vec![reported.target.clone(), result, limit.to_owned()])
+    });
+    Figures {
+        title: "Highest sustained rates".to_owned(),
+        columns: columns.map(str::to_owned).to_vec(),
+        rows: rows.collect(),
+    }
 }
 
 /// Returns the table of all tested rates, in order.

@@ -270,6 +270,39 @@ fn max_stops_when_the_generator_cannot_offer_the_rate() {
 }
 
 #[test]
+fn max_alternates_several_targets_and_draws_them_in_one_chart() {
+    let workspace = Workspace::new();
+    let [first, second] = [(); 2].map(|()| mock::start(Fault::None));
+    // No machine offers this rate, so each target gets two runs that fail the generator check.
+    let load = "--rate 4e8 --records 20000 --record-size 50 --partitions 2 --consumers 0 \
+        --warmup 0 --linger 0 --acks 0 --codec gzip --p99 0.1";
+    let targets = format!("-b a={first} -b b={second}");
+
+    let text = workspace.bench(&format!("max {targets} {load} --json max.json --html max.html"));
+
+    let text = text.unwrap();
+    let trials = text.lines().filter(|line| line.contains(" records/s: "));
+    let order: Vec<&str> = trials.map(|line| &line[..1]).collect();
+    assert_eq!(order, ["a", "b", "b", "a"], "{text}");
+
+    assert!(workspace.bench("plot max.json --out plots").unwrap().contains("table.svg"));
+    for file in ["max.html", "plots/p99-against-throughput.svg"] {
+        let chart = fs::read_to_string(workspace.0.path().join(file)).unwrap();
+        assert!(chart.contains("a: no sustained rate") && chart.contains("b: no sustained rate"));
+        assert!(!chart.contains("<circle"), "{file} shows an invalid run as valid");
+    }
+}
+
+#[test]
+fn flags_that_describe_one_target_are_refused_with_several() {
+    let workspace = Workspace::new();
+
+    workspace.fails("run -b millrace,relay", "only `max` and `compare` take several targets");
+    workspace.fails("max -b millrace,relay --name x", "--name and --pid describe one target");
+    workspace.fails("max -b millrace,relay --generators host", "--generators needs the address");
+}
+
+#[test]
 fn an_output_replaces_no_input_and_no_other_output() {
     let workspace = Workspace::new();
     workspace.write("app.log", "line\n");

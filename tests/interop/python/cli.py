@@ -99,7 +99,7 @@ def diagnosis() -> None:
     producer.produce("t", b"open")
     producer.flush()
     assert run("transaction producers t")
-    expected = {"few-voters", "single-replica", "long-transaction"}
+    expected = {"few-voters", "single-replica", "rack-loss", "long-transaction"}
     until(
         "doctor --transaction-age 0",
         lambda it: {one["check"] for one in it["findings"]} - {"no-spare-replica", "disk-low"} == expected,

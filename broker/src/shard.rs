@@ -175,7 +175,9 @@ impl Shard {
             self.replicas.on_clock_changed(&self.cx);
             self.upkeep.on(&mut self.replicas).on_clock_changed(&mut self.cx);
         }
-        self.supervisor().begin_lifecycle();
+        if self.cx.phase == Phase::Created {
+            self.supervisor().begin_lifecycle();
+        }
 
         if self.cx.segment_files.next_deadline().is_some() {
             self.drain_segment_files();
@@ -242,7 +244,9 @@ impl Shard {
         ])
     }
 
-    /// Runs a timer of the component whose next deadline is `deadline`.
+    /// Runs a timer of the component whose next deadline is `deadline`. If it were inlined, every turn
+    /// would compute the addresses of the fields that the timers use.
+    #[inline(never)]
     fn on_timer(&mut self, deadline: Option<Mono>) {
         if self.api.next_deadline() == deadline {
             self.handler().on_timer();

@@ -183,11 +183,8 @@ impl Supervisor<'_> {
     }
 
     /// Begins startup in the first turn.
+    #[cold]
     pub(crate) fn begin_lifecycle(&mut self) {
-        if self.cx.phase != Phase::Created {
-            return;
-        }
-
         self.cx.phase = Phase::Starting;
         if self.cx.id == ShardId(0) {
             self.network.watch_certificates(self.cx);
@@ -289,6 +286,7 @@ impl Supervisor<'_> {
     }
 
     /// Advances startup or shutdown if the current step is complete. Returns true on progress.
+    #[inline(never)]
     pub(crate) fn advance_lifecycle(&mut self) -> bool {
         let is_opening = self.cx.phase == Phase::Opening;
         if is_opening && self.replicas.open_more(self.cx) {

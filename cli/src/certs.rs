@@ -17,6 +17,7 @@ use super::output::line;
 const DEFAULT_PASSWORD: &str = "changeit";
 /// The file with the CA's key and certificate.
 const CA_KEY_FILE: &str = "ca.key";
+const BROKER_FILE: &str = "broker.pem";
 /// A CA whose key is kept outlasts its first certificates by this many days.
 const RENEWABLE_DAYS: u32 = 3_650;
 
@@ -27,7 +28,7 @@ pub enum Certs {
     #[command(after_help = examples!["certs make --host broker.example --client alice"])]
     Make(Make),
     /// Replace the broker and client certificates by new ones with the same names and the same CA.
-    #[command(after_help = examples!["certs renew certs --days 90"])]
+    #[command(after_help = examples!["certs renew certs --days 90", "certs renew certs --host node4.example"])]
     Renew(renew::Renew),
 }
 
@@ -101,7 +102,7 @@ impl Make {
         let broker = self.hosts.first().map_or("broker", String::as_str);
         let signed = authority.sign(broker, &self.hosts, Purpose::Broker, password);
         let signed = signed.map_err(signing_error)?;
-        self.write("broker.pem", signed.pem.as_bytes())?;
+        self.write(BROKER_FILE, signed.pem.as_bytes())?;
         self.write("broker.p12", &signed.pkcs12)?;
 
         for name in &self.clients {
@@ -138,7 +139,7 @@ impl Make {
     fn instructions(&self) -> String {
         let dir = std::fs::canonicalize(&self.dir).unwrap_or_else(|_| self.dir.clone());
         let path_of = |name: &str| Path::new(&dir).join(name).display().to_string();
-        let broker = path_of("broker.pem");
+        let broker = path_of(BROKER_FILE);
         let ca = path_of("ca.pem");
         let client = self.clients.first().map_or("client", String::as_str);
         let client_pem = path_of(&format!("{client}.pem"));

@@ -9,7 +9,7 @@ use millrace_tls::Certificate;
 use millrace_tls::keystore::{Passwords, read_key};
 use millrace_tls::make::{Authority, Purpose};
 
-use super::{CA_KEY_FILE, Signing, signing_error};
+use super::{BROKER_FILE, CA_KEY_FILE, Signing, signing_error};
 use crate::error::CliError;
 use crate::files;
 use crate::output::{self, line, warn};
@@ -25,6 +25,9 @@ pub struct Renew {
     /// A directory that `certs make --keep-ca` has written.
     #[arg(default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
+    /// Add a host name or IP address to broker.pem and broker.p12; may be repeated.
+    #[arg(long = "host", value_name = "HOST")]
+    hosts: Vec<String>,
     #[command(flatten)]
     signing: Signing,
     /// Print the renewed files as JSON.
@@ -48,6 +51,11 @@ impl Renew {
         if renewed.is_empty() {
             let dir = self.dir.display();
             return Err(CliError::refused(format!("{dir} has no key store from its CA")));
+        }
+
+        if !self.hosts.is_empty() && !renewed.iter().any(|(path, _)| path.ends_with(BROKER_FILE)) {
+            let dir = self.dir.display();
+            return Err(CliError::refused(format!("{dir} has no {BROKER_FILE} from its CA")));
         }
 
         renewed.sort();
@@ -91,13 +99,19 @@ impl Renew {
 
         let leaf = if authority.has_issued(&keystore) { keystore.chain.first() } else { None };
         let Some(Ok(certificate)) = leaf.map(Certificate::read) else {
-            warn(&format!("{} is skipped: it is from another CA", path.display()));
+            warn(&format!("{} is skipped: this CA has not signed its key", path.display()));
             return Ok(Vec::new());
         };
 
         // An alternative name has the form `TYPE:name`, and only a broker has any.
         let names = certificate.alternative_names.iter().filter_map(|name| name.split_once(':'));
-        let hosts: Vec<_> = names.map(|(_, host)| host.to_owned()).collect();
+        let mut hosts: Vec<_> = names.map(|(_, host)| host.to_owned()).collect();
+        if path.ends_with(BROKER_FILE) {
+            hosts.extend_from_slice(&self.hosts);
+            hosts.sort();
+            hosts.dedup();
+        }
+
         let purpose = if hosts.is_empty() { Purpose::Client } else { Purpose::Broker };
         let name = certificate.common_name.unwrap_or_default();
         let password = &self.signing.password;

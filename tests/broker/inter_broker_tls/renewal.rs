@@ -239,3 +239,47 @@ fn renewal_keeps_the_ca_and_the_names_and_bad_input_changes_nothing() {
         assert_eq!((new.subject, new.alternative_names), (old.subject, old.alternative_names));
     }
 }
+
+#[test]
+fn renew_adds_a_host_only_to_the_brokers_certificate() {
+    let root = directory();
+    let dir = root.path();
+    let names = |file: &str| {
+        let store = read_key(&fs::read(dir.join(file)).unwrap(), Passwords::default()).unwrap();
+        Certificate::read(&store.chain[0]).unwrap().alternative_names
+    };
+    let before = names("certs/broker.pem");
+
+    run(dir, "certs renew --host a.example --host localhost").unwrap();
+
+    assert_eq!(names("certs/broker.pem"), [vec!["DNS:a.example".to_owned()], before].concat());
+    assert!(names("certs/client.pem").is_empty());
+
+    fs::remove_file(dir.join("certs/broker.pem")).unwrap();
+    assert!(run(dir, "certs renew --host b.example").unwrap_err().contains("has no broker.pem"));
+}
+
+#[test]
+fn renew_skips_a_store_whose_key_the_ca_has_not_signed() {
+    let root = directory();
+    let dir = root.path();
+    let blocks = |file: &str| -> Vec<String> {
+        let text = fs::read_to_string(dir.join(file)).unwrap();
+        text.split("-----BEGIN").skip(1).map(|block| format!("-----BEGIN{block}")).collect()
+    };
+    let [_, own_certificate, own_ca] = &blocks("certs/client.pem")[..] else { panic!() };
+    let [foreign_key, foreign_certificate, _] = &blocks("next/client.pem")[..] else { panic!() };
+    let forgeries = [
+        ("certs/foreign.pem", format!("{foreign_key}{foreign_certificate}{own_ca}")),
+        ("certs/copied.pem", format!("{foreign_key}{own_certificate}{own_ca}")),
+    ];
+    for (file, content) in &forgeries {
+        fs::write(dir.join(file), content).unwrap();
+    }
+
+    assert!(run(dir, "certs renew").unwrap().contains("client.pem"));
+
+    for (file, content) in forgeries {
+        assert!(fs::read_to_string(dir.join(file)).unwrap() == content, "{file} was renewed");
+    }
+}

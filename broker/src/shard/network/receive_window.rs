@@ -7,7 +7,7 @@
 use millrace_io::Mono;
 
 /// The client's own send buffer grows with the window, to about ten times this size.
-const LIMIT_BYTES: usize = 192 << 10;
+pub(super) const LIMIT_BYTES: usize = 192 << 10;
 /// A connection with this credit drains the largest buffer that the kernel chooses long before a timeout.
 const UNLIMITED_CREDIT_BYTES: usize = 4 << 20;
 /// The least time over which the pauses of a connection are measured.

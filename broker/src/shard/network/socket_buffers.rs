@@ -19,7 +19,7 @@ use crate::shard::context::Context;
 use crate::shard::network::Network;
 use crate::shard::network::client::Client;
 use crate::shard::network::credit::UNLIMITED_BYTES_MAX;
-use crate::shard::network::receive_window::ReceiveWindow;
+use crate::shard::network::receive_window::{LIMIT_BYTES, ReceiveWindow};
 
 /// The unsent data that every socket may hold.
 pub(super) const SEND_BYTES_MIN: usize = 32 << 10;
@@ -89,13 +89,19 @@ impl ReceiveBuffer {
             self.limit.take_if(|_| demand > 0)?;
             return Some(autotuned(memory));
         };
-        // A small change is not worth the system calls.
-        if self.limit.is_some_and(|limit| limit.abs_diff(bytes) < bytes / 4) {
+        if self.limit.is_some_and(|limit| !is_worth_resizing(limit, bytes)) {
             return None;
         }
         self.limit = Some(bytes);
         Some(SocketLimit::Receive(bytes))
     }
+}
+
+/// A small change is not worth the system calls. A small buffer never shrinks, because its connection may be
+/// paused for long. The kernel would drop what the window still allows, and the sender would back off.
+const fn is_worth_resizing(from_bytes: usize, to_bytes: usize) -> bool {
+    from_bytes.abs_diff(to_bytes) >= to_bytes / 4
+        && (to_bytes > from_bytes || from_bytes > LIMIT_BYTES)
 }
 
 fn autotuned(memory: &Memory) -> SocketLimit {
@@ -116,14 +122,13 @@ fn demand_max(memory: &Memory) -> usize {
 }
 
 impl Client {
-    /// Limits the receive buffer of a new connection, because the first read may already enlarge it.
+    /// Keeps the receive buffer of a new connection at its initial size, because the first read may
+    /// already enlarge it. The first burst gets it the window's limit, if the budget allows that.
     pub(super) fn limit_new_receive_buffer(&mut self, cx: &mut Context) {
-        if let Some(bytes) = window_limit(cx, &self.socket_buffers.window) {
-            self.socket_buffers.receive.limit = Some(bytes);
-            cx.ops.push(Op::LimitSocket {
-                socket: self.socket(),
-                limit: SocketLimit::Receive(bytes),
-            });
+        if window_limit(cx, &self.socket_buffers.window).is_some() {
+            self.socket_buffers.receive.limit = Some(RECEIVE_BYTES_MIN);
+            let limit = SocketLimit::Receive(RECEIVE_BYTES_MIN);
+            cx.ops.push(Op::LimitSocket { socket: self.socket(), limit });
         }
     }
 
@@ -261,6 +266,30 @@ mod tests {
             buffer.measure(memory, 10 * MIB, false);
         }
         buffers.iter_mut().filter_map(|buffer| buffer.resize(memory, None)).collect()
+    }
+
+    #[test]
+    fn a_small_receive_buffer_grows_only_within_the_budget_and_never_shrinks() {
+        let memory =
+            Memory { autotuned_receive_bytes: Some(32 * MIB), ..Memory::new(512 * MIB, None, 1) };
+        let connect = || {
+            let mut buffer = ReceiveBuffer {
+                has_burst: true,
+                limit: Some(RECEIVE_BYTES_MIN),
+                ..ReceiveBuffer::default()
+            };
+            buffer.measure(&memory, MIB, false);
+            buffer
+        };
+        let mut first = connect();
+        let limit = first.resize(&memory, Some(LIMIT_BYTES));
+        assert_eq!(limit, Some(SocketLimit::Receive(LIMIT_BYTES)));
+
+        let mut others: Vec<_> = (0..700).map(|_| connect()).collect();
+
+        for buffer in std::iter::once(&mut first).chain(&mut others) {
+            assert_eq!(buffer.resize(&memory, Some(LIMIT_BYTES)), None);
+        }
     }
 
     #[test]

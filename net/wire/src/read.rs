@@ -309,6 +309,21 @@ impl<'a> Reader<'a> {
         &mut self,
         element_bytes_min: usize,
     ) -> Result<Option<usize>, WireError> {
+        // Nearly all counts take one byte.
+        if let [plus_one @ 1..0x80, rest @ ..] = self.rest
+            && usize::from(plus_one - 1).saturating_mul(element_bytes_min.max(1)) <= rest.len()
+        {
+            self.rest = rest;
+            return Ok(Some(usize::from(plus_one - 1)));
+        }
+        self.any_compact_array_count(element_bytes_min)
+    }
+
+    #[inline(never)]
+    fn any_compact_array_count(
+        &mut self,
+        element_bytes_min: usize,
+    ) -> Result<Option<usize>, WireError> {
         match self.uvarint()? {
             0 => Ok(None),
             plus_one => self.count(i64::from(plus_one) - 1, element_bytes_min).map(Some),
@@ -379,6 +394,23 @@ mod tests {
         // The four remaining bytes can hold two fields, but not three.
         assert_eq!(Reader::new(&[2, 0, 0, 1, 0]).skip_tagged_fields(), Ok(()));
         assert_eq!(Reader::new(&[3, 0, 0, 1, 0]).skip_tagged_fields(), Err(length_error(1, 3)));
+    }
+
+    #[test]
+    fn short_array_counts_are_read_like_all_others() {
+        for first in 0..=u8::MAX {
+            for (rest_bytes, element_bytes_min) in [(0, 0), (5, 0), (5, 1), (8, 4), (9, usize::MAX)]
+            {
+                let input = [vec![first], vec![0; rest_bytes]].concat();
+                let mut fast = Reader::new(&input);
+                let mut general = fast.clone();
+
+                let count = fast.compact_array_count(element_bytes_min);
+
+                assert_eq!(count, general.any_compact_array_count(element_bytes_min));
+                assert_eq!(fast.position(), general.position());
+            }
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use millrace_io::WallMs;
 use p12_keystore::{KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _, date_time_ymd,
+    Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -108,17 +108,14 @@ impl Authority {
         Self { days, ..self }
     }
 
-    /// Whether this CA has signed the certificate of a keystore, for the key in that keystore.
-    /// Certificates are public, so their presence alone proves nothing.
+    /// Whether this CA has signed the certificate of a keystore. [`read_key`] has checked that the
+    /// certificate belongs to the keystore's key.
     pub fn has_issued(&self, keystore: &KeyMaterial) -> bool {
         let [leaf, issuer, ..] = keystore.chain.as_slice() else { return false };
         let Ok((_, leaf)) = X509Certificate::from_der(leaf) else { return false };
         let Ok((_, own)) = X509Certificate::from_der(&self.certificate_der) else { return false };
-        let Ok(key) = KeyPair::try_from(&keystore.key) else { return false };
 
-        *issuer == self.certificate_der
-            && leaf.verify_signature(Some(own.public_key())).is_ok()
-            && leaf.public_key().raw == key.subject_public_key_info()
+        *issuer == self.certificate_der && leaf.verify_signature(Some(own.public_key())).is_ok()
     }
 
     /// Whether the CA is valid for as long as the certificates that it signs.

@@ -2,7 +2,7 @@
 # Installs the programs of docs/RECIPES.md at pinned versions into $INTEROP_CACHE/recipes.
 # It needs Python 3, Java 17, Maven, Go and micromamba.
 #
-# usage: install.sh PART...     parts: python collector flink spark clickhouse registry
+# usage: install.sh PART...     parts: python collector flink spark clickhouse shippers registry
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=$(realpath -m "${INTEROP_CACHE:-$here/../../../target/interop-cache}/recipes")
@@ -45,6 +45,11 @@ install_spark() {
 
 # chDB 26.9 cannot create a Kafka table: importing it shuts the streaming engines down for the process.
 install_clickhouse() { pypi --no-deps --target . chdb-core==26.1.0; }
+
+install_shippers() {
+    INTEROP_CACHE=${cache%/*} "$here/install.sh" clickhouse collector
+    INTEROP_CACHE=${cache%/*} "$here/../install.sh" shippers
+}
 
 install_registry() {
     micromamba create --quiet --yes --prefix "$PWD/java" --channel conda-forge openjdk=21.0.10

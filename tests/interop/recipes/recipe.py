@@ -52,8 +52,11 @@ class Recipe:
     def _spawn(self, part: str) -> Process:
         [command] = [it for it in self.commands if part in it]
         self.unused.discard(command)
+        return self._spawn_command(part, command)
+
+    def _spawn_command(self, name: str, command: str) -> Process:
         environment = {**self.environment, "PATH": os.pathsep.join([*map(str, self.path), os.environ["PATH"]])}
-        return Process(part, ["bash", "-c", f"exec {command} >&2"], self.directory,
+        return Process(name, ["bash", "-c", f"exec {command} >&2"], self.directory,
                        cwd=self.directory, env=environment, start_new_session=True)
 
     def run(self, part: str) -> str:
@@ -68,6 +71,10 @@ class Recipe:
         if port:
             self.wait(f"{part} listens", lambda: listens(port))
         return self.servers[-1]
+
+    def start_command(self, name: str, command: str) -> None:
+        """Starts a server whose command is not in the section."""
+        self.servers.append(self._spawn_command(name, command))
 
     def kill(self, server: Process) -> None:
         os.killpg(server.process.pid, signal.SIGKILL)

@@ -76,6 +76,8 @@ struct State {
     /// The writeback that is done while the backlog is large.
     planned: VecDeque<WritebackRequest>,
     is_planning: bool,
+    /// The number of threads that write batches.
+    threads: u64,
     /// The number of files that had dirty data when the last plan was made.
     dirty_files: u64,
     /// The bytes of writeback that the threads have in flight, or are about to start.

@@ -18,9 +18,11 @@ use crate::{clock, sys};
 /// The threads have as much in flight as the disk writes in this time.
 const WINDOW_MS: u64 = 160;
 const BATCH_BYTES_MIN: u64 = 256 << 10;
-const BATCH_BYTES_MAX: u64 = 8 << 20;
-/// A batch keeps its files open, so their number is limited too.
-const BATCH_FILES_MAX: usize = 32;
+const BATCH_BYTES_MAX: u64 = 32 << 20;
+/// The window consists of this many batches, or of one for each thread if there are fewer.
+const BATCHES_MAX: u64 = 4;
+/// A batch keeps its files open, so the number of files in the window is limited too.
+const WINDOW_FILES_MAX: u64 = 512;
 /// A file is split at multiples of this size, so that the disk gets large requests.
 const ALIGNMENT_BYTES: u64 = 256 << 10;
 /// The maximum range of one system call. A shard that wakes on the same CPU may have to wait for it.
@@ -46,7 +48,8 @@ impl State {
 
     /// Returns the size of a batch. The window has at least two, so the disk is never idle.
     fn batch_bytes(&self) -> u64 {
-        (self.window_bytes() / 4).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX)
+        (self.window_bytes() / self.threads.clamp(2, BATCHES_MAX))
+            .clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX)
     }
 }
 
@@ -85,6 +88,7 @@ impl Device {
     /// Writes batches on the calling thread until the device is closed.
     pub(crate) fn run_writeback(&self) {
         let mut state = self.lock();
+        state.threads += 1;
         while !state.is_closed {
             if !self.can_start_batch(&state) {
                 state = self.writeback_due.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -153,8 +157,9 @@ impl Device {
         let mut pieces = Vec::new();
         let mut missing_bytes = batch_bytes;
         let mut state = self.lock();
+        let files_max = WINDOW_FILES_MAX / state.threads.max(2);
 
-        while missing_bytes > 0 && pieces.len() < BATCH_FILES_MAX {
+        while missing_bytes > 0 && (pieces.len() as u64) < files_max {
             let is_planned = state.requested.is_empty() && self.is_backlog_large();
             let queue = if is_planned { &mut state.planned } else { &mut state.requested };
             let Some(request) = queue.pop_front() else { break };

@@ -2,7 +2,11 @@
 # Measures Millrace's p99 on XFS and on journaled ext4, each on a loop device, without and with dirty-page pressure.
 # It needs root, xfsprogs, Linux 6.2 or newer, and 4 GiB under TMPDIR.
 #
-# usage: bench-harness/filesystems.sh [OPTION...]    with the options of `millrace-bench table`
+# usage: bench-harness/filesystems.sh [OPTION...]              with the options of `millrace-bench table`
+#        bench-harness/filesystems.sh --volume MB/S [OPTION...]    with the options of `millrace-bench run`
+# The second form limits each device to that rate and to 3,000 IOPS, like a cloud volume, and runs fio and then the
+# benchmark on it. It needs fio, cgroup v1 and 16 GiB, but no recent kernel. FILESYSTEMS (default "xfs ext4") selects
+# the filesystems, and MILLRACE_BENCH the program.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
@@ -20,8 +24,32 @@ write_continuously() {
 # A row without enough valid runs says so in its table, and the other rows are still measured.
 measure() { "$here/table.sh" --target millrace --replicas 1 --workload no-linger --dir "$@" || status=1; }
 
+# throttle BYTES_PER_S IOPS: 0 removes a limit. Writeback belongs to the root group in cgroup v1.
+throttle() {
+    local number
+    number=$(<"/sys/block/${device##*/}/dev")
+    echo "$number $1" >/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device
+    echo "$number $2" >/sys/fs/cgroup/blkio/blkio.throttle.write_iops_device
+}
+
+measure_volume() {
+    # Such a volume has no volatile cache, and takes at most 256 KiB in one request.
+    echo 'write through' >"$queue/write_cache"
+    echo 256 >"$queue/max_sectors_kb"
+    throttle "${volume}000000" 3000
+
+    fio --name=sequential --directory="$work/mount" --rw=write --bs=1M --direct=1 --ioengine=libaio --iodepth=8 \
+        --size=4G --runtime=4 --unlink=1 | grep 'WRITE:'
+    "${MILLRACE_BENCH:-$here/../target/release/millrace-bench}" run --dir "$work/mount" "$@" || status=1
+}
+
 clean_up() {
     [ -n "$device" ] || return 0
+    if [ -n "$volume" ]; then
+        throttle 0 0
+        echo 'write back' >"$queue/write_cache"
+        echo "$sectors_kb" >"$queue/max_sectors_kb"
+    fi
     rm -f "$work/mount/pressure"
     wait
     # The limits outlive the mount.
@@ -33,20 +61,36 @@ clean_up() {
     device=''
 }
 
+volume=''
+size=4G
+if [ "${1:-}" = --volume ]; then
+    [[ ${2:-} =~ ^[1-9][0-9]{0,4}$ ]] || { echo "--volume needs a number of MB/s" >&2 && exit 2; }
+    volume=$2
+    size=16G
+    shift 2
+fi
+
 status=0
 device=''
 work=$(mktemp -d)
 trap 'clean_up; rm -r "$work"' EXIT
 mkdir "$work/mount"
 
-for filesystem in xfs ext4; do
-    truncate --size 4G "$work/image"
+for filesystem in ${FILESYSTEMS:-xfs ext4}; do
+    truncate --size "$size" "$work/image"
     "mkfs.$filesystem" -q "$work/image"
     device=$(losetup --find --show --direct-io=on "$work/image")
     limits=/sys/block/${device##*/}/bdi
+    queue=/sys/block/${device##*/}/queue
+    sectors_kb=$(<"$queue/max_sectors_kb")
     mount "$device" "$work/mount"
 
     echo "## $filesystem"
+    if [ -n "$volume" ]; then
+        measure_volume "$@"
+        clean_up
+        continue
+    fi
     measure "$work/mount" "$@"
 
     echo "## $filesystem under dirty-page pressure"

@@ -98,6 +98,8 @@ const SHADE: RGBColor = RGBColor(0xf5, 0xf6, 0xf8);
 pub(crate) const MARK: RGBColor = RGBColor(0x5a, 0x63, 0x70);
 /// The maximum number of points in a line.
 const POINTS_MAX: usize = 400;
+/// The room above the lines for each entry of the legend, as a part of their height.
+const LEGEND_SHARE: f64 = 0.06;
 /// The minimum distance between the labels of the x axis, in pixels.
 const LABEL_PIXELS: u32 = 56;
 
@@ -223,10 +225,14 @@ impl Chart {
         let x_ticks = if width > 500 { 8 } else { 4 };
         let x = Span::new(self.x.scale, self.x_range(), x_ticks, gap);
         let y_ticks = 5;
-        let y = Span::new(self.y.scale, self.y_range(), y_ticks, 0.0);
+        let is_standalone = frame == Frame::Standalone;
+        let mut y_range = self.y_range();
+        if is_standalone {
+            y_range.end += (y_range.end - y_range.start) * LEGEND_SHARE * self.series.len() as f64;
+        }
+        let y = Span::new(self.y.scale, y_range, y_ticks, 0.0);
 
         let font = ("sans-serif", 15);
-        let is_standalone = frame == Frame::Standalone;
         let mut builder = ChartBuilder::on(&root);
         builder.margin_top(8).margin_right(26).x_label_area_size(24).y_label_area_size(62);
         if is_standalone {

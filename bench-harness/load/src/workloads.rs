@@ -1,6 +1,6 @@
 //! The named workloads.
 //!
-//! Except in [`FIXED`] and [`FLEET`], rates scale with the number of CPUs, so that a laptop and a
+//! Except in [`FIXED`], [`FLEET`] and `CAPACITY`, rates scale with the number of CPUs, so that a laptop and a
 //! server are both busy without being overloaded.
 //! The rate of a published benchmark is divided by the number of CPUs of its brokers.
 
@@ -50,7 +50,7 @@ pub fn named(name: &str) -> Option<Workload> {
 
 /// Returns every named workload.
 pub fn listed() -> impl Iterator<Item = Workload> {
-    FIXED.into_iter().chain(FLEET).chain(ALL).chain(FAULTS)
+    FIXED.into_iter().chain(FLEET).chain(CAPACITY).chain(ALL).chain(FAULTS)
 }
 
 fn bytes(size: usize) -> Sizes {
@@ -398,6 +398,61 @@ pub const FLEET: [Workload; 3] = [
     },
 ];
 
+/// Returns an unthrottled load whose batches have so many records of 330 B.
+fn saturating(partitions: i32, producers: usize, in_flight: usize, records: usize) -> Plan {
+    const RECORD_BYTES: usize = 330;
+    Plan {
+        partitions,
+        producers,
+        in_flight,
+        pace: Pace::Closed,
+        sizes: bytes(RECORD_BYTES),
+        // A batch has a header of 61 B, and a record one of about 10 B.
+        batch_bytes: 120 + records * (RECORD_BYTES + 10),
+        linger_ms: 1_000.0,
+        ..Plan::default()
+    }
+}
+
+/// The workloads that find the capacity of a node.
+const CAPACITY: [Workload; 5] = [
+    Workload {
+        name: "lines",
+        description: "The load for `max`: four producers send uncompressed JSON log lines of about 330 B, \
+            with a linger of 1 ms, and a consumer reads at the tail.",
+        plan: |_| Plan {
+            pace: Pace::constant(25_000.0),
+            content: Content::JsonAccess,
+            sizes: Sizes::Lines,
+            batch_bytes: 256 << 10,
+            linger_ms: 1.0,
+            is_realtime: true,
+            ..Plan::default()
+        },
+    },
+    Workload {
+        name: "bulk",
+        description: "Saturates the disk: six producers send batches of 760 records of 330 B.",
+        plan: |_| saturating(6, 6, 2, 760),
+    },
+    Workload {
+        name: "medium",
+        description: "Saturates a node with the Java client's batch size: 12 producers, 48 records each.",
+        plan: |_| saturating(12, 12, 5, 48),
+    },
+    Workload {
+        name: "fleet",
+        description: "Saturates a node with small requests: 999 producers, six records each.",
+        plan: |_| saturating(48, 999, 1, 6),
+    },
+    Workload {
+        name: "keyed",
+        description: "Saturates a node with many small batches in each request: 99 producers spread \
+            keys over 192 partitions, three records to a batch.",
+        plan: |_| Plan { keys: Keys { count: 100_000, skew: 0.0 }, ..saturating(192, 99, 1, 3) },
+    },
+];
+
 /// The workloads that inject a fault.
 pub const FAULTS: [Workload; 4] = [
     Workload {
@@ -458,7 +513,7 @@ mod tests {
             let small = workload.load(1).plan;
             let large = workload.load(16).plan;
             if let (Pace::Open(small), Pace::Open(large)) = (&small.pace, &large.pace) {
-                let should_scale = index >= FIXED.len() + FLEET.len();
+                let should_scale = index >= FIXED.len() + FLEET.len() + CAPACITY.len();
                 assert_eq!(large[0].rate > small[0].rate, should_scale, "{}", workload.name);
             }
         }

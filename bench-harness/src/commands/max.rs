@@ -75,7 +75,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     let stop = stop_flag()?;
     let bar = progress_bar()?;
     let inputs = args.workload.inputs(&plan);
-    let maxima = args.target.with_all(args.files.paths(), inputs, &stop, |targets| {
+    let maxima = args.target.with_all(&plan, args.files.paths(), inputs, &stop, |targets| {
         find_each(targets, &plan, options, &stop, |target, event| {
             let prefix =
                 if targets.len() > 1 { format!("{} ", target.name) } else { String::new() };

@@ -94,7 +94,7 @@ pub(crate) fn run_command(args: &RunArgs) -> Result<()> {
     };
 
     let outputs = args.files.paths().chain(&args.hdr_log);
-    let result = args.target.with(outputs, args.workload.inputs(&plan), &stop, |target| {
+    let result = args.target.with(&plan, outputs, args.workload.inputs(&plan), &stop, |target| {
         let warmup =
             jvm::warm_up(target, &plan, &stop, |progress| show_second(&bar, "", progress))?;
         let mut result = run::run(target, &plan, &stop, show)?;

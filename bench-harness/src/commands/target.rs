@@ -14,10 +14,12 @@ use millrace_bench::run::injection::ManagedServer;
 use millrace_bench::run::protocol::{Protocol, without_login};
 use millrace_bench::security::{Security, read_security};
 use millrace_bench::server::{Placement, Server, Spec};
+use millrace_bench::suites::Trio;
 use millrace_bench::targets::node::NO_REBALANCE_DELAY;
 use millrace_bench::targets::settings::{self, owned_by};
 use millrace_bench::targets::{self, Foreign};
 use millrace_client::{Properties, profile};
+use millrace_load::plan::Plan;
 use tempfile::TempDir;
 
 use super::headline::SSH;
@@ -43,8 +45,8 @@ const SETTINGS: [&str; 3] =
 #[derive(Args, Clone, Debug)]
 pub(super) struct TargetArgs {
     /// The HOST:PORT of the broker, or of any broker in a cluster. For `run` and `max`, `millrace`,
-    /// `kafka`, `script@FILE` and the other targets of `compare` start a temporary one. `max` takes
-    /// several targets, as `compare` does.
+    /// `kafka`, `script@FILE` and the other targets of `compare` start a temporary one. With
+    /// --replicas 2 or 3, `millrace` and `kafka` get three nodes. `max` takes several targets.
     #[arg(
         short,
         long,
@@ -193,6 +195,7 @@ impl LaunchArgs {
     /// runs only for that call.
     pub(super) fn with<'a, T>(
         &self,
+        plan: &Plan,
         outputs: impl Iterator<Item = &'a PathBuf>,
         mut inputs: Vec<PathBuf>,
         stop: &AtomicBool,
@@ -207,7 +210,7 @@ impl LaunchArgs {
         }
         ensure!(self.generators.generators.is_empty(), GENERATORS_NEED_ADDRESS);
 
-        let mut launcher = self.launcher()?;
+        let mut launcher = self.launcher(plan)?;
         // The outputs may be in the directory that the launcher has just created.
         check_outputs(outputs, &inputs)?;
 
@@ -219,13 +222,15 @@ impl LaunchArgs {
     /// Like [`Self::with`], for one or more targets.
     pub(super) fn with_all<'a, T>(
         &self,
+        plan: &Plan,
         outputs: impl Iterator<Item = &'a PathBuf>,
         mut inputs: Vec<PathBuf>,
         stop: &AtomicBool,
         measure: impl FnOnce(&[Target]) -> Result<T>,
     ) -> Result<T> {
         if !self.target.has_several() {
-            return self.with(outputs, inputs, stop, |target| measure(slice::from_ref(target)));
+            return self
+                .with(plan, outputs, inputs, stop, |target| measure(slice::from_ref(target)));
         }
         ensure!(
             self.target.name.is_empty() && self.target.pid.is_none(),
@@ -233,7 +238,7 @@ impl LaunchArgs {
         );
 
         let security = self.target.configured()?.security;
-        let mut launcher = self.launcher()?;
+        let mut launcher = self.launcher(plan)?;
         inputs.extend(self.target.inputs());
         check_outputs(outputs, &inputs)?;
 
@@ -250,8 +255,9 @@ impl LaunchArgs {
         measure(&targets)
     }
 
-    fn launcher(&self) -> Result<Launcher> {
-        Launcher::new(&PlacementArgs { dir: self.dir.clone(), no_pin: true, json: None })
+    fn launcher(&self, plan: &Plan) -> Result<Launcher> {
+        let placement = PlacementArgs { dir: self.dir.clone(), no_pin: true, json: None };
+        Ok(Launcher { starts_clusters: plan.replicas > 1, ..Launcher::new(&placement)? })
     }
 }
 
@@ -264,13 +270,22 @@ pub(super) struct Launcher {
     pub(super) placement: Placement,
     scripts: TempDir,
     foreign: Vec<Foreign>,
+    /// Whether Millrace and Kafka get three nodes.
+    starts_clusters: bool,
+    clusters: Vec<Trio>,
 }
 
 impl Launcher {
     pub(super) fn new(args: &PlacementArgs) -> Result<Self> {
         // The targets may use all CPUs, because how well they do is part of the result.
         let placement = Placement { dir: args.directory()?, server_cpu: None };
-        Ok(Self { placement, scripts: tempfile::tempdir()?, foreign: Vec::new() })
+        Ok(Self {
+            placement,
+            scripts: tempfile::tempdir()?,
+            foreign: Vec::new(),
+            starts_clusters: false,
+            clusters: Vec::new(),
+        })
     }
 
     /// Starts the broker unless it is an address. `security` applies only to an address.
@@ -297,6 +312,11 @@ impl Launcher {
                     pid: Some(broker.pid()),
                     ..target
                 });
+            }
+            TargetKind::Started(spec) if self.starts_clusters && !spec.is_baseline() => {
+                let cluster = Trio::start(&spec, &self.placement).context(failure)?;
+                let bootstrap = self.clusters.push_mut(cluster).bootstrap();
+                return Ok(Target { bootstrap, ..target });
             }
             TargetKind::Started(spec) => Server::start_detached(&spec, &self.placement),
             TargetKind::Script(script, set) => Server::start_script(&script, set, &self.placement),

@@ -26,13 +26,14 @@ use crate::server::{Placement, Server, Spec};
 const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Three local nodes, in the order of their IDs.
-pub(super) struct Trio {
+#[derive(Debug)]
+pub struct Trio {
     pub(super) nodes: Vec<Server>,
 }
 
 impl Trio {
     /// Starts the nodes, and waits until all of them serve and vote.
-    pub(super) fn start(spec: &Spec, placement: &Placement) -> Result<Self> {
+    pub fn start(spec: &Spec, placement: &Placement) -> Result<Self> {
         let ports = [free_port()?, free_port()?, free_port()?];
         let addresses = ports.map(|port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port));
 
@@ -58,6 +59,11 @@ impl Trio {
             wait_for("all three nodes", || has_nodes(trio.nodes[0].addr(), 3))?;
         }
         Ok(trio)
+    }
+
+    /// Returns the address of the first node.
+    pub fn bootstrap(&self) -> String {
+        self.nodes[0].addr().to_string()
     }
 
     /// Returns the CPU time that all nodes have used so far.

@@ -30,6 +30,7 @@ mod process;
 mod quotas;
 mod resources;
 mod shards;
+mod slow_followers;
 mod slowest;
 
 use std::io;

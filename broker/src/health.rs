@@ -62,10 +62,28 @@ impl StallTimeout {
         self.0.saturating_mul(9)
     }
 
+    /// The time for which a resource must work to recover. `stalls` includes the current one.
+    pub(crate) fn hold_down_ms(self, stalls: u32) -> u64 {
+        self.0 << stalls.saturating_sub(1).min(RECOVERY_DOUBLINGS_MAX)
+    }
+
+    /// The time of work after which earlier stalls are forgotten.
+    pub(crate) const fn relapse_ms(self) -> u64 {
+        RELAPSE_TIMEOUTS * self.0
+    }
+
     /// The time after which a resource is unresponsive.
     pub(crate) const fn unresponsive_ms(self) -> u64 {
         self.0 / 3
     }
+}
+
+/// Returns `millrace.slow.follower.ms`, or `None` if slow nodes are not detected. An explicit value of
+/// the `kafka_timeout` that the caller would shorten keeps its meaning.
+pub(crate) fn slow_follower_ms(setup: &Setup, kafka_timeout: &str) -> Option<u64> {
+    let ms = View::of(&setup.statics).unsigned(setting!("millrace.slow.follower.ms"));
+    let is_explicit = setup.statics.get(kafka_timeout).is_some();
+    (ms > 0 && !is_explicit && StallTimeout::of(setup).is_some()).then_some(ms)
 }
 
 /// What a resource has done since the previous observation.
@@ -128,14 +146,12 @@ impl Tracker {
             if self.status.is_unresponsive { 0 } else { self.working_ms + elapsed_ms };
 
         let was_stalled = self.status.is_stalled;
-        // `recent_stalls` includes the current stall. Each earlier one doubles the recovery time.
         if was_stalled {
-            let recovery_ms = timeout.0 << (self.recent_stalls - 1).min(RECOVERY_DOUBLINGS_MAX);
-            self.status.is_stalled = self.working_ms < recovery_ms;
+            self.status.is_stalled = self.working_ms < timeout.hold_down_ms(self.recent_stalls);
         } else if self.inactive_ms >= timeout.0 || self.waiting_ms >= ACTIVE_TIMEOUTS * timeout.0 {
             self.status.is_stalled = true;
             self.recent_stalls += 1;
-        } else if self.working_ms >= RELAPSE_TIMEOUTS * timeout.0 {
+        } else if self.working_ms >= timeout.relapse_ms() {
             self.recent_stalls = 0;
         }
 

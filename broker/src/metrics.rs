@@ -23,6 +23,7 @@ pub mod quota_use;
 pub(crate) mod rejected;
 pub mod report;
 pub(crate) mod savings;
+pub(crate) mod slow_followers;
 pub mod slowest;
 mod small_batches;
 pub mod topics;

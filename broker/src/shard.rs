@@ -464,6 +464,7 @@ impl Shard {
             ReplicaNotice::Configure(name, value) => self.metadata().configure_cluster(name, value),
             ReplicaNotice::Applied => self.metadata().on_shard_applied(from),
             ReplicaNotice::DirectoryChosen(id, dir) => self.metadata().on_directory_chosen(id, dir),
+            ReplicaNotice::Late(late) => self.metadata().on_late_follower(late),
             ReplicaNotice::FencingNeeded => self.metadata().request_fencing(),
         }
     }

@@ -97,6 +97,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is stalled or unreachable"
           description: "The node has given up its leaderships. Its log names the disk, shard or listener."
+      - alert: MillraceFollowerSlow
+        expr: millrace_follower_slow_seconds > 300
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps the slow broker {{ $labels.follower }} out of its ISRs"
+          description: "Those partitions have one copy fewer. Check that broker's CPU steal, disks and network."
       - alert: MillraceDiskFull
         expr: millrace_disk_full > 0
         for: 1m

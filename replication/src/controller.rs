@@ -53,7 +53,7 @@ pub use features::{
     UpgradeType, bootstrap, check_metadata_version, feature_level, plan_common_min_isr,
     supported_features, update_features,
 };
-pub use health::{HealthReport, depends_on, plan_handover, witnesses};
+pub use health::{HealthReport, depends_on, plan_handover, plan_slow_handover, witnesses};
 pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
 pub use leaderships::{
     ELECTIONS_PER_BALANCE_MAX, fence_broker, plan_leader_balance, plan_unclean_elections,

@@ -12,9 +12,13 @@
 //!   because consumers could then read records that the failure of one broker would lose.
 //! - To join the ISR, a follower must have reached the high watermark and the start of this
 //!   leader's epoch, and its broker epoch must match its registration.
+//! - A slow follower is *excluded* if the partition can spare it: it leaves the ISR, and does not
+//!   join although it keeps fetching ([`slow`]).
 //!
 //! This module is pure: it takes offsets and times, and returns offsets and proposals. Source:
 //! KIP-497, KIP-841, KIP-903, KIP-966.
+
+pub mod slow;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -39,6 +43,7 @@ struct Follower {
     log_start: i64,
     /// Whether the log has not grown since the follower fetched at its end.
     is_idle: bool,
+    probe: slow::Probe,
 }
 
 impl Follower {
@@ -89,6 +94,8 @@ pub struct Leading {
     /// Whether the controller rejected a proposal, which blocks new ones until newer metadata
     /// arrives.
     is_waiting: bool,
+    /// The slow follower that stays out of the ISR. All other replicas are in the ISR meanwhile.
+    excluded: Option<BrokerId>,
     followers: BTreeMap<BrokerId, Follower>,
 }
 
@@ -122,6 +129,7 @@ impl Leading {
             is_recovering: false,
             proposed: None,
             is_waiting: false,
+            excluded: None,
             followers: BTreeMap::new(),
         };
         leading.on_partition(partition, now_ms);
@@ -170,6 +178,10 @@ impl Leading {
             let unknown = Follower { broker_epoch: NO_BROKER_EPOCH, ..Follower::default() };
             let new = if self.isr.contains(id) { in_sync } else { unknown };
             self.followers.insert(*id, previous.get(id).copied().unwrap_or(new));
+        }
+
+        if self.excluded.is_some_and(|id| !self.can_spare(id, 0)) {
+            self.excluded = None;
         }
     }
 
@@ -310,7 +322,7 @@ impl Leading {
         let mut smallest = end;
         for (id, follower) in &self.followers {
             let is_joining = || {
-                let is_recent = lag.allows(follower);
+                let is_recent = lag.allows(follower) && self.excluded != Some(*id);
                 // A time of 0 means that the follower has not caught up while outside the ISR.
                 is_recent && follower.caught_up_ms > 0 && is_eligible(image, *id, follower)
             };
@@ -371,10 +383,22 @@ impl Leading {
             return None;
         }
 
+        // The usual case is decided first, because this function runs for every write and fetch.
+        let exceeds_lag = |follower: &Follower| !lag.allows(follower) && follower.end != Some(end);
+        if self.is_fully_in_sync()
+            && self.excluded.is_none()
+            && !self.is_recovering
+            && !self.followers.values().any(exceeds_lag)
+        {
+            return None;
+        }
+
+        // The excluded follower returns before another member leaves.
+        let mut others = self.followers.iter().filter(|(id, _)| self.excluded != Some(**id));
+        let is_needed = others.any(|(_, follower)| exceeds_lag(follower));
         let is_lagging = |id: &BrokerId| {
-            self.followers
-                .get(id)
-                .is_some_and(|follower| follower.end != Some(end) && !lag.allows(follower))
+            self.followers.get(id).is_some_and(exceeds_lag)
+                || self.excluded == Some(*id) && !is_needed
         };
         let joins = |id: &BrokerId, follower: &Follower| {
             // With a stalled high watermark, a follower that was just removed for lagging would
@@ -535,6 +559,73 @@ mod tests {
 
         let proposal = leading.propose(&image(&[]), 1030, 500, at(1000));
         assert_eq!(proposal.as_ref().map(ids), Some(vec![1, 2]));
+    }
+
+    /// Returns a leader whose followers 2 and 3 have all 100 records.
+    fn replicated() -> Leading {
+        let mut leading = Leading::new(ME, &partition(&[1, 2, 3], 0), 100, 1);
+        fetch(&mut leading, 2, 100, 100, 1);
+        fetch(&mut leading, 3, 100, 100, 1);
+        leading
+    }
+
+    #[test]
+    fn excluded_follower_leaves_and_delays_nothing_although_it_fetches() {
+        let image = image(&[]);
+        let mut leading = replicated();
+        leading.exclude(&[BrokerId(3)], 2);
+        assert_eq!(leading.propose(&image, 100, 100, at(2)).as_ref().map(ids), Some(vec![1, 2]));
+
+        fetch(&mut leading, 2, 150, 150, 3);
+        assert_eq!(leading.high_watermark(&image, 150, 2, at(3)), Some(100), "not committed yet");
+
+        leading.on_partition(&partition(&[1, 2], 1), 3);
+        fetch(&mut leading, 3, 150, 150, 4);
+        fetch(&mut leading, 2, 200, 200, 4);
+        assert_eq!(leading.propose(&image, 200, 150, at(4)), None);
+        assert_eq!(leading.high_watermark(&image, 200, 2, at(4)), Some(200));
+    }
+
+    #[test]
+    fn excluded_follower_returns_when_another_member_leaves() {
+        let mut leading = replicated();
+        leading.exclude(&[BrokerId(3)], 2);
+        leading.on_partition(&partition(&[1, 2], 1), 2);
+        fetch(&mut leading, 3, 100, 100, 3);
+
+        leading.on_partition(&partition(&[1], 2), 4);
+
+        let proposal = leading.propose(&image(&[2]), 100, 100, at(4));
+        assert_eq!(proposal.as_ref().map(ids), Some(vec![1, 3]));
+    }
+
+    #[test]
+    fn excluded_follower_never_leaves_together_with_a_lagging_one() {
+        let mut leading = replicated();
+        leading.exclude(&[BrokerId(3)], 2);
+        fetch(&mut leading, 3, 150, 150, 500);
+
+        let proposal = leading.propose(&image(&[]), 150, 100, at(500));
+        assert_eq!(proposal.as_ref().map(ids), Some(vec![1, 3]));
+    }
+
+    #[test]
+    fn follower_is_excluded_only_if_the_partition_can_spare_it() {
+        let two_replicas = Partition { replicas: vec![ME, BrokerId(3)], ..partition(&[1, 3], 0) };
+        let cases = [
+            ("all are in sync", partition(&[1, 2, 3], 0), &[3][..], 2, true),
+            ("the minimum needs it", partition(&[1, 2, 3], 0), &[3], 3, false),
+            ("one copy would remain", two_replicas, &[3], 1, false),
+            ("another replica is out", partition(&[1, 3], 0), &[3], 1, false),
+            ("two followers are slow", partition(&[1, 2, 3], 0), &[2, 3], 2, false),
+            ("the other slow node has no replica", partition(&[1, 2, 3], 0), &[3, 4], 2, true),
+        ];
+        for (situation, partition, slow, min_isr, expected) in cases {
+            let mut leading = Leading::new(ME, &partition, 100, 1);
+            let slow: Vec<BrokerId> = slow.iter().copied().map(BrokerId).collect();
+            leading.exclude(&slow, min_isr);
+            assert_eq!(leading.has_excluded(), expected, "{situation}");
+        }
     }
 
     #[test]

@@ -194,6 +194,19 @@ tests:
               description: "The node has given up its leaderships. Its log names the disk, shard or listener."
   - interval: 1m
     input_series:
+      - { series: 'millrace_follower_slow_seconds{job="a",instance="n1",follower="3"}', values: '0+60x7 stale' }
+    alert_rule_test:
+      - { alertname: MillraceFollowerSlow, eval_time: 5m, exp_alerts: [] }
+      - { alertname: MillraceFollowerSlow, eval_time: 9m, exp_alerts: [] }
+      - alertname: MillraceFollowerSlow
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: a, instance: n1, follower: "3" }
+            exp_annotations:
+              summary: "n1 keeps the slow broker 3 out of its ISRs"
+              description: "Those partitions have one copy fewer. Check that broker's CPU steal, disks and network."
+  - interval: 1m
+    input_series:
       - { series: 'millrace_retention_disk_blocked{job="a",instance="n1"}', values: '0x4 1x2 0x5' }
     alert_rule_test:
       - { alertname: MillraceRetentionBlocked, eval_time: 5m, exp_alerts: [] }

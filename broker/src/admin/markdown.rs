@@ -14,6 +14,7 @@ use super::overload::overload_families;
 use super::percentiles::percentile_family;
 use super::quotas::quota_families;
 use super::resources::resource_families;
+use super::slow_followers::slow_follower_families;
 
 const HEAD: &str = "# Metrics and health
 
@@ -71,6 +72,7 @@ fn metrics_md() -> String {
     table(&mut out, "Broker", &broker_families());
     table(&mut out, "Errors and rebalances", &error_families());
     table(&mut out, "Backpressure and memory", &overload_families());
+    table(&mut out, "Slow followers", &slow_follower_families());
     let replacements = DEPRECATED.map(|(_, name, help)| Family::new(name, COUNTER, help));
     table(&mut out, "Replacements for deprecated names", &replacements);
 

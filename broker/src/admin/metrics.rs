@@ -136,6 +136,7 @@ pub(super) fn text(sources: &MetricSources, query: &str) -> String {
     sources.percentiles.write(&mut out, &shards, millrace_uring::sys::mono());
     super::errors::write(&mut out, &shards);
     super::overload::write(&mut out, sources);
+    super::slow_followers::write(&mut out, &shards);
     super::resources::write(&mut out, sources);
     super::groups::write(&mut out, &super::lag::of_own_groups(sources));
     super::quotas::write(&mut out, &shards);

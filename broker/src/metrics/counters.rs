@@ -25,6 +25,7 @@ use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::rejected::Rejections;
 use crate::metrics::savings::{Savings, StageBytes};
+use crate::metrics::slow_followers::SlowFollower;
 use crate::metrics::slowest::Slowest;
 use crate::metrics::topics::TopicTally;
 
@@ -155,6 +156,8 @@ macro_rules! counters {
             pub replica_faults: Published<Vec<ReplicaFault>>,
             /// The replicas for which their disk is too small.
             pub(crate) waiting_copies: Published<Vec<WaitingCopy>>,
+            /// The followers that this node finds slow (shard 0 only).
+            pub(crate) slow_followers: Published<Vec<SlowFollower>>,
             /// The background jobs for which their disk has no room.
             pub(crate) waiting_jobs: Published<Vec<WaitingJob>>,
             /// The original bytes of the led partitions in each stage of compression.
@@ -203,6 +206,7 @@ macro_rules! counters {
                     receiving_from: Published::default(),
                     replica_faults: Published::default(),
                     waiting_copies: Published::default(),
+                    slow_followers: Published::default(),
                     waiting_jobs: Published::default(),
                     compression_stages: Published::default(),
                     growth: Published::default(),

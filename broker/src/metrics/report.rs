@@ -78,8 +78,12 @@ fn health(setup: &Setup, shards: &[&Counters]) -> NodeReport {
         [savings::figures(shards), disks::figures(setup, shards), outlook::figures(setup, shards)]
             .concat();
     figures.sort_by(|a, b| a.name.cmp(&b.name));
-    let findings =
-        [findings::of_node(shards), disks::findings(setup, shards), findings::risks(setup, shards)];
+    let findings = [
+        findings::of_node(shards),
+        super::slow_followers::findings(shards),
+        disks::findings(setup, shards),
+        findings::risks(setup, shards),
+    ];
 
     NodeReport {
         is_serving: serving == u64::from(setup.shards),

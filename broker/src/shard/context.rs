@@ -26,6 +26,7 @@ mod topics;
 
 pub(crate) use admin::{
     AdminRequest, AdminResponse, BrokerRequest, Charge, ConnectionId, Forwarded, IsrDecision,
+    Observations,
 };
 pub(crate) use fan_out::{FanOut, FanOutProgress};
 pub(crate) use health::{NodeCondition, NodeHealth};

@@ -20,6 +20,7 @@ mod registration;
 mod relocation;
 mod reports;
 mod restart;
+mod slow_followers;
 mod view;
 mod voter_placement;
 mod witness;
@@ -27,6 +28,7 @@ mod witness;
 pub(crate) use controller::snapshot::BOOTSTRAP_FILE;
 pub(crate) use controller::{Registration, snapshot};
 pub(crate) use quorum::{has_quorum, metadata_log_config};
+pub(crate) use reports::slow_follower_in;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -93,6 +95,8 @@ pub(crate) enum MetadataMessage {
     Identity(Arc<Identity>),
     /// The node has become sick or has recovered.
     Condition(NodeCondition),
+    /// The followers that this node counts as slow have changed.
+    SlowFollowers(Arc<[BrokerId]>),
     /// A shard has responded to the check of a witness.
     Witnessed,
     /// A heartbeat has brought a broker's encoded report for the balancer.
@@ -261,6 +265,7 @@ impl MetadataMut<'_> {
             MetadataMessage::Controls(apis) => self.state.controller_apis = Some(apis),
             MetadataMessage::Identity(identity) => self.state.identity = identity,
             MetadataMessage::Condition(condition) => self.cx.health.condition = condition,
+            MetadataMessage::SlowFollowers(ids) => self.cx.health.slow_followers = ids,
             MetadataMessage::Witnessed => self.state.health.witnessed_at = Some(self.cx.now.mono),
         }
     }

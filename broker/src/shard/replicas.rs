@@ -29,6 +29,7 @@ mod reports;
 pub(crate) mod shard_balancer;
 mod shortage;
 pub(crate) mod sizes;
+mod slow_followers;
 pub(crate) mod throttles;
 mod topic_tally;
 mod truncation;
@@ -48,6 +49,7 @@ use millrace_io::slab::Key;
 use millrace_io::{Completion, FileRef, IoError, Mono, ShardId, Token};
 use millrace_replication::BrokerId;
 use millrace_replication::isr::Proposal;
+use millrace_replication::isr::slow::Late;
 use millrace_replication::report::ReplicaReport;
 use millrace_wire::Uuid;
 
@@ -84,6 +86,8 @@ enum Timer {
     ImageChanges,
     /// The ISRs are checked for lagging followers.
     Replicas,
+    /// The followers of the written partitions are compared.
+    SlowFollowers,
     /// The logs that may have lost records are checked.
     Losses,
     /// A recovery that is still running logs its progress.
@@ -125,6 +129,8 @@ pub(crate) enum ReplicaMessage {
 pub(crate) enum ReplicaNotice {
     /// A partition leader proposes a new ISR.
     Propose(PartitionId, Proposal),
+    /// A follower holds back the high watermark of a partition that the sender leads.
+    Late(Late),
     /// These replicas need a decision of the controller.
     Reports(Vec<ReplicaReport>),
     /// The sender has applied the latest image.
@@ -183,6 +189,7 @@ pub(crate) struct Replicas {
     shared_fetchers: SharedFetchers,
     /// When each follower last fetched from any shard, in ms.
     fetched_ms: BTreeMap<BrokerId, u64>,
+    slow_followers: slow_followers::SlowFollowers,
     losses: SuspectedLosses,
     throttles: Throttles,
     tiering: Option<Box<Tiering>>,
@@ -213,6 +220,7 @@ impl Replicas {
             copy_credits: copies::CopyCredits::default(),
             shared_fetchers: SharedFetchers::default(),
             fetched_ms: BTreeMap::new(),
+            slow_followers: slow_followers::SlowFollowers::new(cx),
             losses: SuspectedLosses::default(),
             throttles: Throttles::default(),
             tiering: Tiering::new(cx),
@@ -352,6 +360,7 @@ impl Replicas {
             Timer::Tier => self.on_tier_due(cx),
             Timer::ImageChanges => self.on_image_changes_due(cx, network),
             Timer::Replicas => self.on_replicas_due(cx),
+            Timer::SlowFollowers => self.on_slow_followers_due(cx),
             Timer::Recovery => self.log_recovery_progress(cx),
             Timer::Losses => self.on_losses_due(cx),
             Timer::Follow(from) => self.on_follow_due(cx, network, from),

@@ -22,4 +22,8 @@ checks! {
          disk, so an equal disk could not replace it.",
         "Set millrace.segment.compression=zstd again without cleanup.policy=compact, or give up \
          the oldest records with `millrace topic trim`.";
+    SlowFollower "slow-follower" Warning Node,
+        "A leader keeps a slow broker out of its ISRs, so those partitions have one copy fewer.",
+        "Check the CPU steal, the disks and the network of the named broker, or the link if only \
+         one node names it. It returns by itself once it keeps up.";
 }

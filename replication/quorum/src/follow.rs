@@ -10,6 +10,7 @@
 //! A node that knows no leader sends the same Fetch to all voters and bootstrap servers.
 
 use millrace_io::Mono;
+use millrace_replication::BrokerId;
 
 use crate::calls::Target;
 use crate::message::{Batch, Control, Fault, Fetch, LogEnd, Request, ResponseBody, VoterKey};
@@ -194,6 +195,20 @@ impl Quorum {
             following.has_leader_contact = false;
             following.until = following.until.min(until);
         }
+    }
+
+    /// Reports other evidence that the node `id` does not respond. If it is the leader, this node
+    /// asks for pre-votes soon, which succeeds only if a majority has lost contact too. Returns whether
+    /// the leader counted as reachable until now.
+    pub fn suspect(&mut self, now: Mono, id: BrokerId) -> bool {
+        let is_news = self.leader == Some(id)
+            && self.is_voter()
+            && self.following().is_some_and(|following| following.has_leader_contact);
+        if is_news {
+            self.on_leader_disconnected(now);
+            self.settle(now);
+        }
+        is_news
     }
 
     /// Reports that a part of the response to `call` has arrived. The request and the leader then time

@@ -235,6 +235,13 @@ impl MetadataLog {
         self.execute_actions(now, ops);
     }
 
+    /// Reports that a node does not respond; see [`Quorum::suspect`].
+    pub fn suspect<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>, id: BrokerId) -> bool {
+        let is_news = self.quorum.suspect(now.mono, id);
+        self.execute_actions(now, ops);
+        is_news
+    }
+
     /// Resigns as leader; see [`Quorum::resign`].
     pub fn resign<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.quorum.resign(now.mono);

@@ -3,19 +3,27 @@
 //!
 //! A sick broker is fenced, unless a partition has no healthy replica that could lead. It then stays
 //! unfenced for that partition, and leaves every ISR that has a healthy member.
+//!
+//! A *slow* broker is one that several leaders keep out of their ISRs. It stays unfenced, and loses
+//! the leaderships of the partitions that can spare it.
 
 use std::collections::BTreeMap;
 
+use millrace_wire::PartitionId;
+
 use super::cluster_state::ClusterState;
-use super::leaderships::plan_broker_partitions;
+use super::leaderships::{plan_broker_partitions, plan_partitions};
 use super::partition_plan::BrokerTransition;
 use crate::image::{Image, Partition};
+use crate::isr::slow::can_spare;
 use crate::placement::FullDirs;
 use crate::record::Record;
 use crate::types::BrokerId;
 
 /// The most brokers that check whether one broker can be reached.
 const WITNESSES_MAX: usize = 3;
+/// This many brokers must have trouble with another one. With fewer, a link may be at fault.
+const REPORTERS_MIN: usize = 2;
 
 /// What a broker repeats in each heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +38,9 @@ pub struct HealthReport {
 
 /// The latest report of each broker, with the broker epoch of its sender.
 pub(super) type HealthReports = BTreeMap<BrokerId, (i64, HealthReport)>;
+
+/// The followers that each broker finds slow, with the broker epoch of the sender. No list is empty.
+pub(super) type SlowReports = BTreeMap<BrokerId, (i64, Vec<BrokerId>)>;
 
 /// Returns the brokers that check whether `target` can be reached: the next live ones by id.
 pub fn witnesses(image: &Image, target: BrokerId) -> impl Iterator<Item = BrokerId> {
@@ -91,6 +102,48 @@ impl ClusterState {
         witnesses.peek().is_some() && witnesses.all(fails_to_reach)
     }
 
+    /// Replaces the followers that a broker finds slow, unless another process is registered.
+    pub fn set_slow_followers(&mut self, broker: BrokerId, epoch: i64, followers: Vec<BrokerId>) {
+        if self.image().broker(broker).is_none_or(|registered| registered.epoch != epoch) {
+            return;
+        }
+
+        if followers.is_empty() {
+            self.slow.remove(&broker);
+        } else {
+            self.slow.insert(broker, (epoch, followers));
+        }
+    }
+
+    /// Whether several live brokers find this one slow.
+    pub fn is_slow(&self, broker: BrokerId) -> bool {
+        let reporters = self.slow.iter().filter(|(reporter, (epoch, followers))| {
+            let registered = self.image().broker(**reporter);
+            followers.contains(&broker)
+                && registered.is_some_and(|reporter| reporter.is_live() && reporter.epoch == *epoch)
+        });
+        reporters.count() >= REPORTERS_MIN
+    }
+
+    /// Whether several brokers confirm that a broker without heartbeats does not respond.
+    pub fn is_confirmed_silent(&self, broker: BrokerId) -> bool {
+        self.is_slow(broker)
+            || self.is_unreachable(broker)
+                && witnesses(self.image(), broker).count() >= REPORTERS_MIN
+    }
+
+    /// Whether each replicated partition keeps two replicas in its ISR, and `min.insync.replicas`,
+    /// if the broker is fenced.
+    pub fn can_fence_early(&self, broker: BrokerId) -> bool {
+        let mut partitions =
+            self.replicas.replicas_of(broker).filter_map(|key| self.partition(key));
+        partitions.all(|(topic, partition)| {
+            partition.replicas.len() == 1
+                || !partition.isr.contains(&broker)
+                || partition.isr.len() > self.topic_rules(&topic.name).min_isr.max(2)
+        })
+    }
+
     fn has_no_substitute(&self, partition: &Partition, broker: BrokerId) -> bool {
         depends_on(partition, broker, |id| self.can_lead(partition, id) && !self.is_sick(id))
     }
@@ -111,4 +164,24 @@ pub fn plan_handover(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
     plan_broker_partitions(state, broker, BrokerTransition::Stopped(broker), |partition| {
         partition.isr.contains(&broker) && !state.has_no_substitute(partition, broker)
     })
+}
+
+/// Returns the records that move the leaderships of a slow or silent broker, and remove it from those
+/// ISRs. It keeps the partitions that cannot spare it, or that have another slow replica.
+pub fn plan_slow_handover(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
+    let is_movable = |key: &PartitionId| {
+        let Some((topic, partition)) = state.partition(*key) else { return false };
+        let replicas = partition.replicas.iter().copied();
+        let is_fit = |id| state.can_lead(partition, id) && !state.is_slow(id) && !state.is_sick(id);
+
+        partition.leader == broker
+            && replicas.clone().all(|id| id == broker || is_fit(id))
+            && can_spare(replicas, &partition.isr, broker, state.topic_rules(&topic.name).min_isr)
+    };
+
+    if !state.replicas.leads(broker) {
+        return Vec::new();
+    }
+    let partitions = state.replicas.replicas_of(broker).filter(is_movable);
+    plan_partitions(state, BrokerTransition::Stopped(broker), None, partitions).collect()
 }

@@ -224,6 +224,13 @@ impl Heartbeats {
         expired.min_by_key(|(_, session)| session.expires_ms).map(|(id, _)| id)
     }
 
+    /// Returns the unfenced brokers with the time of their last heartbeat, in ms. A closed connection
+    /// makes that earlier, because it shortens the session.
+    pub fn last_heartbeats(&self) -> impl Iterator<Item = (BrokerId, u64)> {
+        self.unfenced()
+            .map(|(id, session)| (id, session.expires_ms.saturating_sub(self.session_ms)))
+    }
+
     /// Whether the registered process must be presumed alive.
     pub(super) fn has_session(&self, broker: &BrokerRegistration, now_ms: u64) -> bool {
         let session = self.sessions.get(&broker.id);

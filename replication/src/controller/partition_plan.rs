@@ -248,7 +248,11 @@ impl<'a> PartitionPlan<'a> {
             if self.election == Election::Preferred { self.replicas.first() } else { None };
         let in_order = preferred.into_iter().chain([&self.old.leader]).chain(&self.replicas);
         let candidates = in_order.filter(|id| has_committed_records(id));
-        if let Some(leader) = candidates.min_by_key(|id| self.is_shortened(**id)) {
+        // A slow broker gains no leadership that another can take. `health.rs` moves those it has.
+        let is_avoided = |id: BrokerId| id != self.old.leader && self.state.is_slow(id);
+        if let Some(leader) =
+            candidates.min_by_key(|id| (self.is_shortened(**id), is_avoided(**id)))
+        {
             return ElectionResult::Clean(*leader);
         }
         if let [only] = self.replicas[..]

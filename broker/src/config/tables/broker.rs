@@ -502,6 +502,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Addresses of the first shard, as NAME://host:port. Each further shard uses the next port, and every shard is advertised to clients as a broker.";
     "millrace.shards" Int Some("0"), Between(0, 1024), ReadOnly, Used,
         "Number of shards, each with one thread. If it is not set, the number follows the cores, up to 16. Setting it to 0 means one less than the number of CPUs that the process may use, and at least one.";
+    "millrace.slow.follower.ms" Int Some("250"), AtLeast(0), ReadOnly, Used,
+        "The shortest time for which one follower must hold back the high watermark before it leaves the ISR early, in milliseconds; 0 disables the detection of slow and silent nodes.";
     "millrace.small.request.max.bytes" Int Some("4194304"), AtLeast(65536), ReadOnly, Used,
         "Maximum size of a request other than Produce, in bytes. A larger request closes its connection.";
     "millrace.stall.timeout.ms" Int Some("7000"), AtLeast(0), ReadOnly, Used,

@@ -103,7 +103,7 @@ pub(crate) enum BrokerRequest {
     /// Registers a broker.
     Register(Box<RegistrationRequest>),
     /// A broker's heartbeat, its reports, and the connection on which they arrived.
-    Heartbeat(HeartbeatRequest, Vec<ReplicaReport>, HealthReport, ConnectionId),
+    Heartbeat(HeartbeatRequest, Observations, ConnectionId),
     /// The broker in this process, which sends no heartbeats, reports replicas that need a
     /// decision.
     Report {
@@ -203,3 +203,11 @@ impl IsrDecision {
 
 /// Identifies a connection by its shard and its key on that shard.
 pub(crate) type ConnectionId = (ShardId, Key);
+
+/// What a Millrace broker adds to its heartbeats.
+#[derive(Debug)]
+pub(crate) struct Observations {
+    pub reports: Vec<ReplicaReport>,
+    pub health: HealthReport,
+    pub slow_followers: Vec<BrokerId>,
+}

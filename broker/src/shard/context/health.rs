@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use millrace_io::{Mono, ShardId};
+use millrace_replication::BrokerId;
 
 use crate::health::Stalls;
 
@@ -24,6 +25,8 @@ pub(crate) struct NodeHealth {
     pub stalls: Arc<Stalls>,
     /// When a follower last fetched from any shard, which proves that the node can be reached.
     pub follower_fetched_at: Option<Mono>,
+    /// The followers that this node keeps out of its ISRs, in order (`metadata/slow_followers.rs`).
+    pub slow_followers: Arc<[BrokerId]>,
 }
 
 impl NodeHealth {

@@ -18,6 +18,7 @@ pub(crate) mod brokers;
 pub(crate) mod internal_topics;
 pub(crate) mod lead;
 pub(crate) mod quorum;
+mod slow_brokers;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

@@ -17,6 +17,7 @@ use crate::health::{Progress, StallTimeout, Tracker};
 use crate::logging::target;
 use crate::shard::context::{Context, NodeCondition};
 use crate::shard::metadata::registration::Phase;
+use crate::shard::metadata::slow_followers::SlowFollowers;
 use crate::shard::metadata::witness::{REDIAL_MS, Witness};
 use crate::shard::metadata::{MetadataMessage, MetadataMut, Timer};
 use crate::shard::network::PeerEvent;
@@ -45,6 +46,9 @@ pub(super) struct Health {
     report: HealthReport,
     /// The report in the last heartbeat.
     sent: HealthReport,
+    pub(super) slow_followers: SlowFollowers,
+    /// The slow followers in the last heartbeat.
+    sent_slow: Vec<BrokerId>,
     /// Whether the controller has responded to a heartbeat that reported the sickness.
     is_relieved: bool,
     /// Whether all stalled resources work again, and a partition cannot wait for their hold-down.
@@ -71,6 +75,8 @@ impl Health {
             unreachable_error_at: None,
             report: HealthReport::default(),
             sent: HealthReport::default(),
+            slow_followers: SlowFollowers::default(),
+            sent_slow: Vec::new(),
             is_relieved: false,
             is_needed: false,
             is_fenced: false,
@@ -84,10 +90,15 @@ impl Health {
         self.report.is_sick
     }
 
-    /// Returns the report for the heartbeat that is being sent.
-    pub(super) fn for_heartbeat(&mut self) -> HealthReport {
+    /// Returns the report and the slow followers for the heartbeat that is being sent.
+    pub(super) fn for_heartbeat(&mut self) -> (HealthReport, Vec<BrokerId>) {
         self.sent.clone_from(&self.report);
-        self.report.clone()
+        self.sent_slow = self.slow_followers.confirmed();
+        (self.report.clone(), self.sent_slow.clone())
+    }
+
+    fn has_news(&self) -> bool {
+        self.report != self.sent || self.slow_followers.confirmed() != self.sent_slow
     }
 }
 
@@ -141,6 +152,7 @@ impl MetadataMut<'_> {
             health.report.unreachable = health.witness.check(self.cx, self.network, timeout);
         }
 
+        self.expire_slow_followers(timeout);
         self.update_condition();
         self.skip_unresponsive_shards();
         self.resign_if_stalled(timeout);
@@ -162,14 +174,16 @@ impl MetadataMut<'_> {
     fn report_health(&mut self, timeout: StallTimeout) {
         let health = &self.state.health;
         if self.state.member.is_some() {
-            if health.report != health.sent {
+            if health.has_news() {
                 self.heartbeat_within(0);
             }
         } else if self.cx.is_serving()
             && let Some(controller) = &mut self.state.controller
         {
             let report = HealthReport { full_dirs: self.cx.full_dirs(), ..health.report.clone() };
-            let is_unreachable = controller.on_own_health(self.cx.now, &mut self.cx.ops, report);
+            let slow = health.slow_followers.confirmed();
+            let is_unreachable =
+                controller.on_own_health(self.cx.now, &mut self.cx.ops, report, slow);
             self.execute_actions();
             self.observe_reachability(timeout, is_unreachable);
         }
@@ -183,7 +197,7 @@ impl MetadataMut<'_> {
         self.observe_reachability(timeout, is_unreachable);
 
         // The report may have changed while the heartbeat was in flight.
-        if self.state.health.report != self.state.health.sent {
+        if self.state.health.has_news() {
             self.heartbeat_within(0);
         } else if is_unreachable || self.state.health.is_sick() {
             self.heartbeat_within(timeout.sample_ms());

@@ -52,6 +52,8 @@ const TIMEOUT_MS: u64 = 5_000;
 const ABANDONED_MS: u64 = 1_000;
 /// How long a joining node follows before it asks to become a voter, and between such requests.
 const INTRODUCTION_MS: u64 = 300;
+/// An election within this time after the leader was late is taken for a result of that.
+const SUSPECTED_MS: u64 = 2_000;
 /// The default name of the controller listener in Apache Kafka.
 const KAFKAS_LISTENER: &str = "CONTROLLER";
 
@@ -71,6 +73,8 @@ pub(crate) struct QuorumNode {
     leads: Option<(i32, i64)>,
     /// The most recent leader other than this node.
     previous_leader: Option<BrokerId>,
+    /// Until when an election may be due to a short pause of that leader, and not to its exit.
+    suspected_until: Mono,
     deadline: Option<Mono>,
     /// The bytes committed since the last snapshot.
     bytes_since_snapshot: u64,
@@ -278,6 +282,7 @@ impl MetadataMut<'_> {
             servers,
             leads: None,
             previous_leader: None,
+            suspected_until: Mono(0),
             deadline: None,
             bytes_since_snapshot: 0,
             reported: Vec::new(),
@@ -474,13 +479,12 @@ impl MetadataMut<'_> {
         let image = Arc::new(member.observer.image().clone());
         let next_offset = quorum.log().map_or(0, |log| log.quorum().log().end().offset);
         let seed = self.cx.random.u64();
-        let mut controller = Controller::leading(
-            &self.cx.setup,
-            seed,
-            image,
-            self.cx.now,
-            quorum.previous_leader.take(),
-        );
+        let previous_leader = quorum.previous_leader.take();
+        // A leader that was only slow keeps its whole session.
+        let vanished =
+            if self.cx.now.mono < quorum.suspected_until { None } else { previous_leader };
+        let mut controller =
+            Controller::leading(&self.cx.setup, seed, image, self.cx.now, vanished);
         controller.set_next_offset(next_offset);
         let bootstrap_records = self.state.bootstrap_records.clone();
         controller.activate(self.cx.now, &mut self.cx.ops, bootstrap_records);
@@ -538,6 +542,24 @@ impl MetadataMut<'_> {
             Err(_) => self.resign_quorum(),
         }
         self.settle_quorum();
+    }
+
+    /// Reports to Raft that a node is late as a follower. If it leads the quorum and a majority of the
+    /// voters finds it late, they elect another without waiting for the fetch timeout.
+    pub(super) fn suspect_voter(&mut self, id: BrokerId) {
+        let is_explicit = self
+            .cx
+            .setup
+            .statics
+            .get(setting!("controller.quorum.fetch.timeout.ms").name())
+            .is_some();
+        let Some(quorum) = &mut self.state.quorum else { return };
+        let Some(log) = quorum.log() else { return };
+
+        if !is_explicit && log.suspect(self.cx.now, &mut self.cx.ops, id) {
+            quorum.suspected_until = self.cx.now.mono.plus_ms(SUSPECTED_MS);
+            self.settle_quorum();
+        }
     }
 
     pub(super) fn resign_quorum(&mut self) {

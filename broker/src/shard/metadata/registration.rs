@@ -169,7 +169,7 @@ impl MetadataMut<'_> {
 
     fn send_heartbeat(&mut self) {
         let Some(member) = &self.state.member else { return };
-        let health = self.state.health.for_heartbeat();
+        let (health, slow_followers) = self.state.health.for_heartbeat();
         // Apache Kafka and earlier versions ignore `is_sick`, and need the request to be fenced.
         let is_dispensable = health.is_sick && !is_last_replica(self.cx);
 
@@ -182,7 +182,7 @@ impl MetadataMut<'_> {
             offline_log_dirs: member.lost_dirs.clone(),
             cordoned_log_dirs: cordoned_ids(self.cx),
             load_report: self.state.balancing.for_heartbeat(self.cx),
-            replica_states: self.state.collected.for_heartbeat(),
+            replica_states: self.state.collected.for_heartbeat(&slow_followers),
             is_sick: health.is_sick,
             unreachable_brokers: health.unreachable.iter().map(|broker| broker.0).collect(),
             nearly_full_log_dirs: self.cx.full_dirs().into_iter().collect(),

@@ -1,7 +1,7 @@
 //! Decides whether a connection's small batches wait in merge windows.
 //!
-//! **A connection that windows keep silent for over a fifth of its time passes them, for as long as
-//! that makes it faster.**
+//! **If a connection spends more than a fifth of its time waiting for windows, its batches are appended
+//! at once, for as long as that makes it faster.**
 //!
 //! Silence alone proves nothing, because a sender with its own schedule is also silent before some
 //! responses. Only a sender that waits for them, with any number in flight, speeds up as it passes.

@@ -88,7 +88,7 @@ pub(crate) struct Replica {
     /// The latest two times from a write until the ISR had it.
     pub(super) replication_ns: [u64; 2],
     /// Whether the partition is in the list of those that the next periodic check examines.
-    is_listed: bool,
+    pub(super) is_listed: bool,
 }
 
 impl Replica {
@@ -288,6 +288,7 @@ impl Replicas {
                 // Only the ISR or the settings have changed.
                 let before = leading.isr().len();
                 leading.on_partition(metadata, now_ms);
+                leading.exclude(&self.slow_followers.slow, min_isr);
                 let after = leading.isr().len();
                 cx.counters.isr_shrinks.add(before.saturating_sub(after) as u64);
                 cx.counters.isr_expansions.add(after.saturating_sub(before) as u64);
@@ -303,7 +304,9 @@ impl Replicas {
             if !replica.is_leading() {
                 replica.inherited.get_or_insert_default().record(cx.now.mono, &partition.log);
             }
-            replica.lead(Leading::new(own_id, metadata, end, now_ms), end);
+            let mut leading = Leading::new(own_id, metadata, end, now_ms);
+            leading.exclude(&self.slow_followers.slow, min_isr);
+            replica.lead(leading, end);
             cx.counters.leader_elections.add(1);
             cx.counters
                 .unclean_leader_elections
@@ -392,13 +395,15 @@ impl Replicas {
                     partition.log.set_high_watermark(Offset(high_watermark));
                 }
                 let high_watermark = partition.log.high_watermark().0;
-                if !self.losses.delays_isr_change(cx.now.mono, id) {
-                    proposal = leading.propose(&cx.image, committed, high_watermark, lag);
-                }
                 // The next periodic check must examine a partition whose followers lack records.
                 if !replica.is_listed && !leading.is_replicated_to(committed) {
                     replica.is_listed = true;
                     self.reports.add_lagging(id);
+                    leading.exclude(&self.slow_followers.slow, replica.min_isr);
+                    self.slow_followers.watch(cx, &mut self.deadlines);
+                }
+                if !self.losses.delays_isr_change(cx.now.mono, id) {
+                    proposal = leading.propose(&cx.image, committed, high_watermark, lag);
                 }
             }
             Role::Following { high_watermark, .. } => {

@@ -101,6 +101,10 @@ impl Reports {
         self.lagging.push(id);
     }
 
+    pub(super) fn lagging(&self) -> &[PartitionId] {
+        &self.lagging
+    }
+
     pub(super) fn take_lagging(&mut self) -> Vec<PartitionId> {
         std::mem::take(&mut self.lagging)
     }

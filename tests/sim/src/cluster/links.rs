@@ -36,13 +36,18 @@ fn new_cluster(seed: u64) -> Cluster {
     cluster
 }
 
-/// Returns a healthy cluster and a broker that is not its controller. It votes if the seed is odd.
 fn cluster_and_victim(seed: u64) -> Result<(Cluster, usize), String> {
     let mut cluster = new_cluster(seed);
+    let victim = choose_victim(&mut cluster, seed)?;
+    Ok((cluster, victim))
+}
+
+/// Waits for a healthy cluster, and returns a broker that is not its controller. It votes if the seed is odd.
+fn choose_victim(cluster: &mut Cluster, seed: u64) -> Result<usize, String> {
     cluster.await_health()?;
 
     let follower = if cluster.quorum_leader() == Some(1) { 2 } else { 1 };
-    Ok((cluster, if seed.is_multiple_of(2) { OBSERVER } else { follower }))
+    Ok(if seed.is_multiple_of(2) { OBSERVER } else { follower })
 }
 
 fn others(node: usize) -> impl Iterator<Item = usize> {
@@ -89,7 +94,12 @@ fn produce(cluster: &mut Cluster, leader: usize, value: &[u8]) -> Result<(), Str
 
 /// Cuts a distant broker off for less than its session, several times. It must not be fenced.
 pub fn short_outages(seed: u64) -> Result<(), String> {
-    let (mut cluster, victim) = cluster_and_victim(seed)?;
+    let mut cluster = new_cluster(seed);
+    for node in &mut cluster.nodes {
+        // By default, a broker that no node reaches is fenced before its session ends.
+        node.overrides.push(("broker.session.timeout.ms", "9000".to_owned()));
+    }
+    let victim = choose_victim(&mut cluster, seed)?;
     set_round_trip(&mut cluster, victim, 600 * MS);
 
     for _ in 0..4 {

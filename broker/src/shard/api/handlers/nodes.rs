@@ -34,8 +34,8 @@ use tracing::warn;
 use crate::logging::target;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Outcome, failure};
-use crate::shard::context::{AdminResponse, BrokerRequest, Control};
-use crate::shard::metadata::MetadataMessage;
+use crate::shard::context::{AdminResponse, BrokerRequest, Control, Observations};
+use crate::shard::metadata::{MetadataMessage, slow_follower_in};
 use crate::shard::network::ReplyTo;
 
 /// The broker epoch in the response to a failed registration.
@@ -146,8 +146,10 @@ impl Handler<'_> {
         let unreachable = body.unreachable_brokers.into_iter().map(BrokerId).collect();
         let full_dirs = body.nearly_full_log_dirs.into_iter().collect();
         let health = HealthReport { is_sick: body.is_sick, unreachable, full_dirs };
+        let slow_followers = body.replica_states.iter().filter_map(slow_follower_in).collect();
 
-        let query = BrokerRequest::Heartbeat(heartbeat, reports, health, (self.cx.id, to.client));
+        let observations = Observations { reports, health, slow_followers };
+        let query = BrokerRequest::Heartbeat(heartbeat, observations, (self.cx.id, to.client));
         self.request_for_broker(to, query, |handler, to, result| {
             let (error_code, _) = result.outcome();
             let mut response = BrokerHeartbeatResponse { error_code, ..Default::default() };

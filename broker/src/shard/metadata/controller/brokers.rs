@@ -20,7 +20,10 @@ use tracing::warn;
 use crate::config::{View, setting, topic_config};
 use crate::logging::target;
 use crate::setup::Setup;
-use crate::shard::context::{AdminResponse, BrokerRequest, ConnectionId, PartitionId};
+use crate::shard::context::{
+    AdminResponse, BrokerRequest, ConnectionId, Observations, PartitionId,
+};
+use crate::shard::metadata::controller::slow_brokers::SlowBrokers;
 use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Ops, Planned, Requester, items,
 };
@@ -34,6 +37,7 @@ pub(super) struct Brokers {
     session_ms: u64,
     /// When the controller last ran its periodic checks.
     checked_ms: u64,
+    slow: SlowBrokers,
     connections: HeartbeatConnections,
     /// When the preferred leader check is next due. `unclean_ms` is the same for unclean elections.
     balance_ms: u64,
@@ -77,8 +81,8 @@ impl HeartbeatConnections {
 
 /// The interval between the periodic checks, ms.
 const TICK_MS: u64 = 500;
-/// The same interval during this broker's controlled shutdown.
-const LEAVING_TICK_MS: u64 = 50;
+/// The same interval during this broker's controlled shutdown, and while another may be silent.
+const URGENT_TICK_MS: u64 = 50;
 /// The shortest interval, which applies when a session is about to expire.
 const TICK_MS_MIN: u64 = 10;
 /// The shortest interval between the checks for preferred or unclean elections, ms.
@@ -107,6 +111,7 @@ impl Brokers {
             heartbeats,
             session_ms,
             checked_ms: ms(now),
+            slow: SlowBrokers::new(setup),
             connections: HeartbeatConnections::default(),
             balance_ms: ms(now) + balance_wait_ms(&view),
             unclean_ms: ms(now) + unclean_wait_ms(&view),
@@ -242,12 +247,19 @@ impl Controller {
 
     /// Takes the health report of this node's broker, which sends no heartbeats. Returns whether the
     /// other brokers cannot reach it.
-    pub(crate) fn on_own_health(&mut self, now: Now, ops: &mut Ops, report: HealthReport) -> bool {
+    pub(crate) fn on_own_health(
+        &mut self,
+        now: Now,
+        ops: &mut Ops,
+        report: HealthReport,
+        slow_followers: Vec<BrokerId>,
+    ) -> bool {
         let own_id = self.own_id();
         let (Some(brokers), Some(own)) = (&mut self.brokers, self.image.broker(own_id)) else {
             return false;
         };
         brokers.state.set_health(own_id, own.epoch, report);
+        brokers.state.set_slow_followers(own_id, own.epoch, slow_followers);
         let is_unreachable = brokers.state.is_unreachable(own_id);
 
         // If another change is in flight, the next report repeats this.
@@ -292,7 +304,8 @@ impl Controller {
         self.process_queue(now, ops);
 
         let Some(brokers) = &self.brokers else { return TICK_MS };
-        let tick_ms = if brokers.is_leaving { LEAVING_TICK_MS } else { TICK_MS };
+        let is_urgent = brokers.is_leaving || brokers.slow.has_suspects();
+        let tick_ms = if is_urgent { URGENT_TICK_MS } else { TICK_MS };
         let due_ms = brokers
             .heartbeats
             .next_deadline()
@@ -312,6 +325,9 @@ impl Controller {
             brokers.heartbeats = new_heartbeats(&View::of(&self.setup.statics), brokers.session_ms);
             brokers.heartbeats.follow(&self.image, ms(now));
         }
+        if ms(now).saturating_sub(checked_ms) > 2 * TICK_MS {
+            brokers.slow.on_resumed(ms(now));
+        }
         if self.lead.is_none() {
             // This node's broker runs in the same process and sends no heartbeats.
             brokers.heartbeats.touch(own_id, self.image.offset(), ms(now));
@@ -323,6 +339,9 @@ impl Controller {
                 "fencing broker {stale} because its heartbeats have stopped"
             );
             (controller::fence_broker(&brokers.state, stale), Cause::Silent(stale))
+        } else if let Some(change) = brokers.slow.plan(&brokers.state, &brokers.heartbeats, ms(now))
+        {
+            change
         } else if std::mem::take(&mut brokers.leave_is_due) {
             (self.leave(now), Cause::ShuttingDown(own_id))
         } else {
@@ -455,8 +474,10 @@ impl Controller {
                 state.set_reports(broker, epoch, reports);
                 done(Vec::new())
             }
-            BrokerRequest::Heartbeat(request, reports, health, connection) => {
+            BrokerRequest::Heartbeat(request, observations, connection) => {
+                let Observations { reports, health, slow_followers } = observations;
                 record_health(state, &request, health);
+                state.set_slow_followers(request.broker, request.broker_epoch, slow_followers);
                 state.set_reports(request.broker, request.broker_epoch, reports);
                 let (outcome, records) =
                     controller::heartbeat(state, heartbeats, &request, offset, now_ms)?;

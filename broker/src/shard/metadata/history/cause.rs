@@ -15,6 +15,7 @@ pub(crate) enum Cause {
     Restarted(BrokerId),
     Crashed(BrokerId),
     Sick(BrokerId),
+    Slow(BrokerId),
     DirectoryFailed(BrokerId),
     WantsFencing(BrokerId),
     Fenced(BrokerId),
@@ -42,6 +43,7 @@ impl fmt::Display for Cause {
             Self::Restarted(id) => write!(f, "broker {id} has restarted"),
             Self::Crashed(id) => write!(f, "broker {id} has restarted after an unclean shutdown"),
             Self::Sick(id) => write!(f, "broker {id} is stalled or unreachable"),
+            Self::Slow(id) => write!(f, "other brokers find broker {id} slow"),
             Self::DirectoryFailed(id) => write!(f, "a log directory of broker {id} is offline"),
             Self::WantsFencing(id) => {
                 write!(f, "broker {id} asked to be fenced, as for a full disk")
@@ -49,7 +51,9 @@ impl fmt::Display for Cause {
             Self::Fenced(id) => write!(f, "broker {id} is fenced"),
             Self::Ready(id) => write!(f, "broker {id} is available again"),
             Self::Unregistered(id) => write!(f, "broker {id} was unregistered"),
-            Self::Lagging(id) => write!(f, "broker {id} exceeded replica.lag.time.max.ms"),
+            Self::Lagging(id) => {
+                write!(f, "broker {id} exceeded replica.lag.time.max.ms or is slow")
+            }
             Self::Damaged(id) => {
                 write!(f, "the replica on broker {id} lacks records or cannot write")
             }
@@ -81,7 +85,7 @@ impl Cause {
             BrokerRequest::Register(request) => {
                 Self::of_registration(image, request.broker.id, request.previous_epoch)
             }
-            BrokerRequest::Heartbeat(request, _, health, _) => {
+            BrokerRequest::Heartbeat(request, observations, _) => {
                 let id = request.broker;
                 let Some(broker) = image.broker(id) else { return Self::Unknown };
 
@@ -91,7 +95,7 @@ impl Cause {
                     Self::ShuttingDown(id)
                 } else if broker.fenced {
                     Self::Ready(id)
-                } else if health.is_sick {
+                } else if observations.health.is_sick {
                     Self::Sick(id)
                 } else {
                     Self::WantsFencing(id)

@@ -1,0 +1,40 @@
+//! The metrics of the followers that this node finds slow.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use super::metrics::{Family, GAUGE, write_header};
+use crate::metrics::counters::Counters;
+
+/// Returns the families in the order in which [`write()`] renders them.
+pub(super) fn slow_follower_families() -> [Family; 2] {
+    [
+        Family::new(
+            "millrace_follower_slow_seconds",
+            GAUGE,
+            "How long each `follower` that this node keeps out of its ISRs has been slow.",
+        ),
+        Family::new(
+            "millrace_follower_slow_delay_seconds",
+            GAUGE,
+            "The longest that such a `follower` has taken to copy a record in that time.",
+        ),
+    ]
+}
+
+pub(super) fn write(out: &mut String, shards: &[&Counters]) {
+    let followers = shards.first().map(|shard| shard.slow_followers.read()).unwrap_or_default();
+    let [duration, delay] = slow_follower_families();
+
+    write_header(out, &duration);
+    for follower in followers.iter() {
+        let seconds = Duration::from_millis(follower.duration_ms()).as_secs_f64();
+        let _ = writeln!(out, "{}{{follower=\"{}\"}} {seconds}", duration.name, follower.id);
+    }
+
+    write_header(out, &delay);
+    for follower in followers.iter() {
+        let seconds = Duration::from_millis(follower.delay_ms).as_secs_f64();
+        let _ = writeln!(out, "{}{{follower=\"{}\"}} {seconds}", delay.name, follower.id);
+    }
+}

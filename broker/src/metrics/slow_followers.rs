@@ -1,0 +1,41 @@
+//! Reports the followers that this node keeps out of its ISRs because they are slow.
+
+use millrace_checks::node::NodeCheck;
+use millrace_io::Mono;
+use millrace_net::messages::api_versions::FindingReport;
+use millrace_replication::BrokerId;
+
+use crate::metrics::counters::Counters;
+
+/// A follower that is slow now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlowFollower {
+    pub id: BrokerId,
+    pub since: Mono,
+    /// When this status was published, which happens at least once a second.
+    pub checked_at: Mono,
+    /// The longest time for which a record has waited for it since.
+    pub delay_ms: u64,
+}
+
+impl SlowFollower {
+    pub(crate) fn duration_ms(&self) -> u64 {
+        self.checked_at.since(self.since) / 1_000_000
+    }
+}
+
+/// Returns a finding for each slow follower.
+pub(super) fn findings(shards: &[&Counters]) -> Vec<FindingReport> {
+    let followers = shards.first().map(|shard| shard.slow_followers.read()).unwrap_or_default();
+    let finding = |follower: &SlowFollower| FindingReport {
+        check: NodeCheck::SlowFollower.name().to_owned(),
+        summary: format!(
+            "a slow follower: broker {} has been slow for {} s, with delays of up to {} ms",
+            follower.id,
+            follower.duration_ms() / 1_000,
+            follower.delay_ms
+        ),
+        partitions: Vec::new(),
+    };
+    followers.iter().map(finding).collect()
+}

@@ -1,0 +1,108 @@
+//! Runs the detector against two followers, each of which has a given delay at a given time.
+
+use super::*;
+use crate::image::Partition;
+use crate::isr::FollowerFetch;
+
+const DELAY_MS_MIN: u64 = 250;
+
+/// What happens at one moment. The leader writes one record in each ms.
+#[derive(Clone, Copy, Default)]
+struct Moment {
+    /// The delays of followers 2 and 3.
+    delays_ms: [u64; 2],
+    own_delay_ms: u64,
+    bytes: u64,
+}
+
+/// Returns the first time within 20 s at which a follower is late, and that follower.
+fn first_late(moment_at: impl Fn(u64) -> Moment) -> Option<(u64, i32)> {
+    let ids = [1, 2, 3].map(BrokerId).to_vec();
+    let partition = Partition {
+        index: 0,
+        replicas: ids.clone(),
+        directories: Vec::new(),
+        isr: ids,
+        removing_replicas: Vec::new(),
+        adding_replicas: Vec::new(),
+        eligible_leader_replicas: Vec::new(),
+        last_known_elr: Vec::new(),
+        leader: BrokerId(1),
+        leader_recovery_state: 0,
+        leader_epoch: 0,
+        partition_epoch: 0,
+    };
+    let mut leading = Leading::new(BrokerId(1), &partition, 0, 1);
+    let mut detector = Detector::default();
+
+    (1..=400).map(|tick| tick * TICK_MS).find_map(|now_ms| {
+        let moment = moment_at(now_ms);
+        let end = i64::try_from(now_ms).unwrap();
+        for (id, delay_ms) in (2..).zip(moment.delays_ms) {
+            let offset = i64::try_from(now_ms.saturating_sub(delay_ms)).unwrap();
+            let fetch =
+                FollowerFetch { broker: BrokerId(id), broker_epoch: 1, offset, log_start: 0 };
+            leading.on_fetch(fetch, end, now_ms);
+        }
+
+        detector.begin_tick(now_ms, moment.own_delay_ms, moment.bytes);
+        detector.observe(&mut leading, end, DELAY_MS_MIN);
+        detector.end_tick(&[], DELAY_MS_MIN).first().map(|late| (now_ms, late.follower.0))
+    })
+}
+
+/// Returns the delay of a follower that stops for `length_ms` at `from_ms`.
+fn stop(now_ms: u64, from_ms: u64, length_ms: u64) -> u64 {
+    if (from_ms..from_ms + length_ms).contains(&now_ms) { now_ms - from_ms } else { 0 }
+}
+
+fn delays(delays_ms: [u64; 2]) -> Moment {
+    Moment { delays_ms, ..Moment::default() }
+}
+
+#[test]
+fn follower_that_stops_is_late_after_the_minimum_delay() {
+    assert_eq!(first_late(|now| delays([0, stop(now, 10_000, 600)])), Some((10_300, 3)));
+    assert_eq!(first_late(|now| delays([0, stop(now, 10_000, 250)])), None);
+}
+
+#[test]
+fn follower_that_has_always_stuttered_is_late_once_its_usual_delay_is_known() {
+    assert_eq!(first_late(|now| delays([stop(now % 2_000, 0, 600), 0])), Some((4_300, 2)));
+}
+
+#[test]
+fn follower_that_has_just_started_is_not_late() {
+    assert_eq!(first_late(|now| delays([0, stop(now, 1_000, 900)])), None);
+}
+
+#[test]
+fn distant_follower_is_late_only_far_above_its_own_delay() {
+    assert_eq!(first_late(|now| delays([0, 80 + stop(now, 10_000, 450)])), None);
+    assert_eq!(first_late(|_| delays([0, 700])), None);
+    assert!(first_late(|now| delays([0, 80 + stop(now, 10_000, 1_000)])).is_some());
+}
+
+#[test]
+fn followers_that_are_slow_together_are_not_late() {
+    assert_eq!(first_late(|now| delays([stop(now, 10_000, 600), stop(now, 10_000, 1_200)])), None);
+    assert_eq!(first_late(|now| delays([stop(now, 8_000, 240), stop(now, 10_000, 500)])), None);
+}
+
+#[test]
+fn leader_that_was_paused_blames_no_follower() {
+    let moment = |now| Moment {
+        own_delay_ms: if now == 10_000 { 600 } else { 0 },
+        ..delays([0, stop(now, 10_000, 1_200)])
+    };
+    assert_eq!(first_late(moment), None);
+}
+
+#[test]
+fn follower_has_time_to_copy_a_burst() {
+    let moment = |now| Moment {
+        bytes: if now == 10_000 { 10_000_000 } else { 0 },
+        ..delays([0, stop(now, 10_000, 1_200)])
+    };
+    assert_eq!(first_late(moment), None);
+}

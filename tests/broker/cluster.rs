@@ -14,6 +14,7 @@ mod hosts;
 mod limits;
 mod pipelining;
 mod replicas;
+mod slow_nodes;
 mod stalls;
 mod tuner;
 

@@ -16,6 +16,7 @@
 //!   --zones         nodes in three racks lose a whole rack, and then a node or a disk
 //!   --service       faults on all nodes at once, and backlogs on thin links
 //!   --retention     a foreign file, a small disk or a wrong clock on one node
+//!   --slow          a node that stutters or freezes, and healthy clusters that look alike
 //!   --space         random settings, copies and repairs on disks that hold more than their size
 //!   --boundaries    boundary values in every field of every request, and restarts
 //!   --bad-source    boundary values in the responses of a mirror's source
@@ -78,6 +79,7 @@ enum Kind {
     Zones,
     Service,
     Retention,
+    Slow,
     Space,
     Boundaries,
     BadSource,
@@ -151,6 +153,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--zones" => options.kind = Kind::Zones,
             "--service" => options.kind = Kind::Service,
             "--retention" => options.kind = Kind::Retention,
+            "--slow" => options.kind = Kind::Slow,
             "--space" => options.kind = Kind::Space,
             "--boundaries" => options.kind = Kind::Boundaries,
             "--bad-source" => options.kind = Kind::BadSource,
@@ -164,7 +167,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
                 let flags = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
                              --disaster --balance --zones --bad-source --bad-store --service \
-                             --retention --space --compressed --tell --all --plant";
+                             --retention --slow --space --compressed --tell --all --plant";
                 return Err(format!("{other} is none of {flags}"));
             }
         }
@@ -188,6 +191,7 @@ impl Options {
             Kind::Zones => " --zones",
             Kind::Service => " --service",
             Kind::Retention => " --retention",
+            Kind::Slow => " --slow",
             Kind::Space => " --space",
             Kind::Boundaries => " --boundaries",
             Kind::BadSource => " --bad-source",
@@ -274,6 +278,7 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Zones => cluster::balance::zones::play(seed, report),
         Kind::Service => cluster::service::play(seed, options.cluster_plant, report),
         Kind::Retention => cluster::service::retention::play(seed, report),
+        Kind::Slow => cluster::service::slow_nodes::play(seed, report),
         Kind::Space => cluster::service::space::play(seed, report),
         Kind::Boundaries => cluster::boundaries::play(seed, options.cluster_plant, report).0,
         Kind::BadSource => cluster::mirror::boundaries::play(seed, report),

@@ -11,6 +11,7 @@ mod copying;
 mod outages;
 mod requests;
 pub mod retention;
+pub mod slow_nodes;
 pub mod space;
 
 use millrace_quorum::RoleName;

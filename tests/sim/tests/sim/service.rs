@@ -1,7 +1,7 @@
 //! Runs a few seeds of `millrace-sim --service`, and its planted bugs.
 
 use millrace_sim::cluster::Plant;
-use millrace_sim::cluster::service::{Fault, Part, Transfer, play};
+use millrace_sim::cluster::service::{Fault, Part, Transfer, play, slow_nodes};
 
 /// How many seeds of its part a planted bug may survive.
 const PLANT_SEEDS: usize = 20;
@@ -28,4 +28,27 @@ fn planted_delays_and_wasted_transfers_are_found() {
         let seed = seed.unwrap_or_else(|| panic!("{plant:?} is not found"));
         assert_eq!(play(seed, Plant::None, None).violation, None, "seed {seed} fails anyway");
     }
+}
+
+#[test]
+fn slow_node_delays_no_other_and_a_healthy_one_keeps_its_work() {
+    for seed in 0..slow_nodes::SEEDS_PER_ROUND {
+        let violation = slow_nodes::play(seed, None).violation;
+        assert_eq!(violation, None, "millrace-sim --slow --seeds 1 --start {seed}");
+    }
+}
+
+#[test]
+fn stuttering_node_delays_writes_if_the_detection_is_off_or_the_lag_limit_is_explicit() {
+    for setting in [("millrace.slow.follower.ms", "0"), ("replica.lag.time.max.ms", "30000")] {
+        let violation = slow_nodes::play_with(0, &[setting], None).violation;
+        assert!(violation.is_some_and(|text| text.contains("a write still waits")), "{setting:?}");
+    }
+}
+
+#[test]
+fn frozen_node_keeps_an_explicit_session() {
+    let violation =
+        slow_nodes::play_with(3, &[("broker.session.timeout.ms", "9000")], None).violation;
+    assert!(violation.is_some_and(|text| text.contains("is not fenced after 5 s")));
 }

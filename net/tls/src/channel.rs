@@ -161,6 +161,10 @@ pub struct Channel {
     is_sending: bool,
     /// The size in bytes of the smallest file range that switches sending to kernel TLS.
     offload_bytes: Option<u32>,
+    /// Whether a handshake step has completed, so that the peer may have seen this side's certificate.
+    has_greeted: bool,
+    /// Whether the socket has closed, and only the handshake input that preceded that is processed.
+    is_peer_gone: bool,
     /// Whether `Opened` has been reported.
     is_opened: bool,
     /// Whether the peer has sent `close_notify`, and `Closed` has not been reported yet.
@@ -186,6 +190,8 @@ impl Channel {
             records: None,
             is_sending: false,
             offload_bytes: None,
+            has_greeted: false,
+            is_peer_gone: false,
             is_opened: false,
             is_closed: false,
             failure: None,
@@ -281,6 +287,15 @@ impl Channel {
         self.receiving = Receiving::Into { buffer, length_min, length_max };
     }
 
+    /// Handles the end of the socket, and returns whether [`Self::next`] still has to be called. It
+    /// then sends nothing more, and ends with [`Event::Failed`] or [`Event::Closed`].
+    ///
+    /// A peer that rejects a certificate closes right after its alert, which has the reason.
+    pub const fn on_socket_closed(&mut self) -> bool {
+        self.is_peer_gone = self.has_greeted && !self.is_opened;
+        self.is_peer_gone
+    }
+
     /// Handles the completion of the channel's send.
     pub fn on_sent(&mut self) {
         assert!(self.is_sending, "a send ends that never began");
@@ -315,6 +330,7 @@ impl Channel {
 
         let HandshakeStep { session, mut incoming, plain, records, result } = step;
         self.session = Some(session);
+        self.has_greeted = true;
 
         // Data that arrived in the meantime goes after the unprocessed remainder.
         let later = self.incoming.take();
@@ -365,6 +381,9 @@ impl Channel {
         channel_ops: &mut ChannelOps,
         ops: &mut Vec<Op<M>>,
     ) -> Option<Event> {
+        if self.is_peer_gone {
+            return self.end_handshake(pool, channel_ops, ops);
+        }
         if self.failure.is_none()
             && let Some(event) = self.advance(pool, channel_ops, ops)
         {
@@ -380,6 +399,25 @@ impl Channel {
         }
 
         self.arm(ops);
+        None
+    }
+
+    /// Processes the last input of a peer that has closed during the handshake.
+    #[cold]
+    fn end_handshake<M>(
+        &mut self,
+        pool: &BufferPool,
+        channel_ops: &mut ChannelOps,
+        ops: &mut Vec<Op<M>>,
+    ) -> Option<Event> {
+        if let Some(failure) = self.failure.take() {
+            return Some(Event::Failed(failure));
+        }
+        if self.session.as_ref()?.phase() != Phase::Opening || !self.has_arrived {
+            return Some(Event::Closed);
+        }
+
+        self.advance_handshake(pool, channel_ops, ops);
         None
     }
 

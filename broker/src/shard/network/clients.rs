@@ -456,8 +456,11 @@ impl Network {
             if reason == CloseReason::Eof && self.linger(key) {
                 return;
             }
-            // The peer is gone, so no TLS close notification is sent.
             if let Some(client) = self.clients.get_mut(key) {
+                if client.tls.as_mut().is_some_and(|channel| channel.on_socket_closed()) {
+                    return self.active_tls.push(key);
+                }
+                // The peer is gone, so no TLS close notification is sent.
                 client.tls = None;
             }
             self.close_client(cx, key);

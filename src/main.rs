@@ -7,6 +7,7 @@ mod container;
 
 use std::error::Error;
 use std::io::{self, Read as _, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,7 +22,7 @@ use millrace::logging::{self, target};
 use millrace::server::{Bound, Machine, Server};
 use millrace::startup;
 use millrace::startup::founding::StartPlan;
-use millrace_cli::{Arguments, Command, Serve};
+use millrace_cli::{Arguments, Command, Dev, Serve};
 use millrace_replication::random::Random;
 use millrace_text::version;
 use millrace_uring::MapLargeBlocks;
@@ -55,6 +56,10 @@ fn main() -> ExitCode {
     millrace_uring::abort_on_panic();
     exit_on_signals_as_init();
 
+    if let Some(dev) = Dev::read() {
+        return develop(dev);
+    }
+
     let arguments = Arguments::read();
     match arguments.command {
         None => serve(arguments.serve),
@@ -79,7 +84,28 @@ fn serve(mut flags: Serve) -> ExitCode {
         return check_config(&loaded);
     }
 
-    match start(loaded, flags) {
+    exit_status(start(loaded, flags, |_| {}))
+}
+
+/// Runs `millrace dev`. It ignores the container image's file, which may name a cluster to join.
+fn develop(dev: Dev) -> ExitCode {
+    let broker = match dev.prepare() {
+        Ok(broker) => broker,
+        Err(error) => {
+            return exit_status(Err(format!("cannot create a directory: {error}").into()));
+        }
+    };
+    let loaded = match read_config(broker.flags()) {
+        Ok(loaded) => loaded,
+        Err(error) => return refuse_config(&error),
+    };
+
+    logging::init(&loaded.config.logging);
+    exit_status(start(loaded, broker.flags(), |ports| broker.announce(ports.listener, ports.admin)))
+}
+
+fn exit_status(result: Result<(), Box<dyn Error>>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             logging::fatal(&format!("stopped: {error}"));
@@ -108,7 +134,17 @@ fn check_config(loaded: &Loaded) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn start(loaded: Loaded, flags: Serve) -> Result<(), Box<dyn Error>> {
+/// The addresses of a broker that has started.
+struct Ports {
+    listener: Option<SocketAddr>,
+    admin: Option<SocketAddr>,
+}
+
+fn start(
+    loaded: Loaded,
+    flags: Serve,
+    on_listening: impl FnOnce(Ports),
+) -> Result<(), Box<dyn Error>> {
     let machine = machine()?;
     let admin = bind_admin(&loaded.config)?;
     startup::restored::claim(&loaded, &machine)
@@ -126,7 +162,7 @@ fn start(loaded: Loaded, flags: Serve) -> Result<(), Box<dyn Error>> {
     };
 
     startup::founding::resolve_bootstrap_server(&mut loaded);
-    run(loaded, restart_flags, admin, &machine)
+    run(loaded, restart_flags, admin, &machine, on_listening)
 }
 
 /// Lets SIGTERM and SIGINT end the first process of a container, for which the kernel discards
@@ -318,14 +354,21 @@ fn run(
     flags: Serve,
     admin: Option<Admin>,
     machine: &Machine,
+    on_listening: impl FnOnce(Ports),
 ) -> Result<(), Box<dyn Error>> {
     info!(target: target::SERVER, "starting Millrace {}", version::description());
     log_config_warnings(&loaded);
 
     let config = loaded.config.clone();
+    // A pipe cannot be read twice, so the running configuration takes its place.
+    let is_piped = flags.config.as_ref().is_some_and(|path| !path.is_file());
+    let piped = is_piped.then(|| loaded.clone());
+
     let server = Server::start(loaded, machine)?;
-    serve_failover_checks(&server, flags, &config);
+    serve_failover_checks(&server, flags, piped);
     log_addresses(server.bound(), &config);
+    let listener = server.bound().addresses.first().copied();
+    on_listening(Ports { listener, admin: admin.as_ref().map(Admin::address) });
 
     if let Some(admin) = admin {
         info!(target: target::ADMIN, "metrics and health on http://{}", admin.address());
@@ -359,13 +402,10 @@ fn run(
     Ok(())
 }
 
-fn serve_failover_checks(server: &Server, flags: Serve, running: &BrokerConfig) {
-    // A pipe cannot be read twice, so the running configuration takes its place.
-    let is_piped = flags.config.as_ref().is_some_and(|path| !path.is_file());
-    let piped = is_piped.then(|| running.clone());
-    let read = move || piped.clone().or_else(|| Some(read_config(flags.clone()).ok()?.config));
+fn serve_failover_checks(server: &Server, flags: Serve, piped: Option<Loaded>) {
+    let load = move || piped.clone().or_else(|| read_config(flags.clone()).ok());
 
-    if let Err(error) = server.serve_failover_checks(read) {
+    if let Err(error) = server.serve_failover_checks_of(load) {
         warn!(target: target::SERVER, %error, "cannot start the thread for doctor's checks");
     }
 }

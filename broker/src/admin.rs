@@ -178,8 +178,9 @@ fn route_request(target: &str, sources: &MetricSources) -> Reply {
         "/page" => Reply::page(page::PAGE.to_owned()),
         "/healthz" => health::alive(),
         "/readyz" | "/caughtup" | "/insync" => health::readiness(path, sources),
+        "/failover" => console::failover::reply(query, sources),
         "/" => Reply::text(
-            "/metrics\n/slowest\n/healthz\n/readyz\n/page\n/shards\n/host\n/insync\n/topics\n/storage\n/caughtup\n/cluster\n".to_owned(),
+            "/metrics\n/slowest\n/healthz\n/readyz\n/page\n/shards\n/host\n/insync\n/topics\n/storage\n/caughtup\n/cluster\n/failover\n".to_owned(),
         ),
         _ => console::reply(path, query, sources),
     }

@@ -19,6 +19,7 @@ mod assumed;
 mod authorization;
 pub mod bearer;
 pub mod broker;
+pub(crate) mod common;
 pub(crate) mod cordon;
 pub mod delegation;
 pub mod describe;

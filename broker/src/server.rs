@@ -203,8 +203,9 @@ impl Server {
         crate::metrics::host::mark_real();
         let config = &loaded.config;
         let shards = shards_of(&loaded, machine.cpus);
-        let addresses = addresses::to_bind(config, shards)?;
+        let mut addresses = addresses::to_bind(config, shards)?;
         addresses::check(&addresses)?;
+        addresses.extend(addresses::ipv6_loopback(&loaded));
         check_hosts(config)?;
         raise_open_files();
 
@@ -273,7 +274,19 @@ impl Server {
         &self,
         read_config: impl Fn() -> Option<BrokerConfig> + Send + 'static,
     ) -> io::Result<()> {
-        failover::start(Arc::clone(&self.bound.setup), Box::new(read_config))
+        let statics = self.bound.setup.statics.clone();
+        let read = move || Some((read_config()?, statics.clone()));
+        failover::start(Arc::clone(&self.bound.setup), Box::new(read))
+    }
+
+    /// Like [`Self::serve_failover_checks`]. With the stored settings, the checks also find an edit
+    /// of the users that would lock the other nodes out.
+    pub fn serve_failover_checks_of(
+        &self,
+        load: impl Fn() -> Option<Loaded> + Send + 'static,
+    ) -> io::Result<()> {
+        let read = move || load().map(|loaded| (loaded.config, loaded.statics));
+        failover::start(Arc::clone(&self.bound.setup), Box::new(read))
     }
 
     /// Returns the bound addresses.
@@ -430,7 +443,11 @@ fn endpoints(
             security_protocol: listener.protocol.id(),
         })
     });
-    endpoints.collect()
+
+    // The default listener has a socket for each address family.
+    let mut endpoints: Vec<_> = endpoints.collect();
+    endpoints.dedup_by(|later, first| later.name == first.name);
+    endpoints
 }
 
 fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {

@@ -62,7 +62,7 @@ enum Action {
         "cluster balance --disks --execute",
     ])]
     Balance {
-        /// Raise the replication factor of every topic to at least N.
+        /// Raise the replication factor of every topic to at least N, or fail without a change.
         #[arg(long, value_name = "N", default_value_t = 1)]
         replicas: usize,
         /// Move replicas between the log directories of each broker instead.
@@ -84,6 +84,9 @@ enum Action {
         /// Empty only this log directory: cordon it and move its replicas to the broker's others.
         #[arg(long, value_name = "PATH", conflicts_with = "throttle")]
         log_dir: Option<String>,
+        /// Drain a broker that is down even if no other broker can replace its replicas.
+        #[arg(long, conflicts_with = "log_dir")]
+        allow_fewer_replicas: bool,
         #[command(flatten)]
         execution: Execution,
         #[command(flatten)]
@@ -124,12 +127,16 @@ impl Brokers {
             Some(Action::Balance { disks: false, replicas, execution, common }) => {
                 balance::balance(&common, replicas, execution)
             }
-            Some(Action::Drain { broker, log_dir: Some(path), execution, common }) => {
+            Some(Action::Drain { broker, log_dir: Some(path), execution, common, .. }) => {
                 disk::drain(&common, broker, &path, execution.execute)
             }
-            Some(Action::Drain { broker, log_dir: None, execution, common }) => {
-                balance::drain(&common, broker, execution)
-            }
+            Some(Action::Drain {
+                broker,
+                log_dir: None,
+                allow_fewer_replicas,
+                execution,
+                common,
+            }) => balance::drain(&common, broker, allow_fewer_replicas, execution),
             Some(Action::Recover(recover)) => recover.run(),
             Some(Action::Leave { broker, common }) => leave(&common, broker),
         }

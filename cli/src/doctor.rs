@@ -99,6 +99,8 @@ pub(crate) fn check(probe: &Probe, snapshot: &Snapshot) -> Report {
         data::transactions(&mut report, cluster, now_ms() - probe.transaction_age_ms);
         data::groups(&mut report, cluster);
         data::overtaken_groups(&mut report, cluster);
+    } else {
+        report.evidence.mark_incomplete();
     }
     report
 }

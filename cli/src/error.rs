@@ -27,6 +27,8 @@ pub(crate) struct CliError {
     hints: Vec<String>,
     /// The Kafka error code, if a broker returned one.
     pub(crate) code: Option<ErrorCode>,
+    /// Whether time ran out before the broker had a fair chance to respond, as on a slow link.
+    pub(crate) is_inconclusive: bool,
 }
 
 impl From<millrace_client::ConfigError> for CliError {
@@ -38,7 +40,7 @@ impl From<millrace_client::ConfigError> for CliError {
 impl CliError {
     fn new(kind: Kind, message: impl Into<String>) -> Self {
         let message = printable(&message.into()).into_owned();
-        Self { kind, message, hints: Vec::new(), code: None }
+        Self { kind, message, hints: Vec::new(), code: None, is_inconclusive: false }
     }
 
     /// Creates an error for an operation that was rejected or failed.

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use millrace_checks::AnyCheck;
 use millrace_text::units;
 use serde_json::json;
 
@@ -13,11 +14,15 @@ use super::output::{self, Output};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
+/// For this check, every node dials every other, so it takes longer and is repeated less often.
+const FAILOVER: &str = "failover";
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const FAILOVER_PAUSE: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
   millrace health                        does the local node serve clients?
-  millrace health insync --wait 600      wait until the next node may be restarted
+  millrace health failover --wait 600    wait until the next node may be restarted
 
 The exit status is 0 if the check passes, 1 if it fails, and 3 if the node does not respond.";
 
@@ -25,9 +30,13 @@ The exit status is 0 if the check passes, 1 if it fails, and 3 if the node does 
 #[command(after_help = EXAMPLES)]
 pub struct Health {
     /// The check: the process runs (healthz), it serves clients (readyz), it has caught up since
-    /// its start (caughtup), or the cluster can spare a node (insync).
-    #[arg(default_value = "readyz", value_parser = ["healthz", "readyz", "caughtup", "insync"])]
+    /// its start (caughtup), all replicas and voters are in sync (insync), or the cluster also
+    /// survives the loss of any one node (failover).
+    #[arg(default_value = "readyz", value_parser = ["healthz", "readyz", "caughtup", "insync", FAILOVER])]
     check: String,
+    /// With failover, disregard these comma-separated checks of `millrace doctor`.
+    #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = check_name)]
+    ignore: Vec<String>,
     /// The address of the node's admin port.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9095", value_parser = admin_address)]
     admin: String,
@@ -39,8 +48,17 @@ pub struct Health {
     json: bool,
 }
 
+fn check_name(text: &str) -> Result<String, String> {
+    let check = AnyCheck::named(text).ok_or("`millrace doctor` has no check of this name")?;
+    Ok(check.name().to_owned())
+}
+
 impl Health {
     pub(super) fn run(self) -> Result<(), CliError> {
+        if self.check != FAILOVER && !self.ignore.is_empty() {
+            return Err(CliError::usage("--ignore applies only to `millrace health failover`"));
+        }
+
         let started = Instant::now();
         let mut reported = String::new();
         let result = loop {
@@ -50,7 +68,7 @@ impl Health {
                         error.message().clone_into(&mut reported);
                         output::warn(&format!("{reported}; waiting"));
                     }
-                    std::thread::sleep(PAUSE);
+                    std::thread::sleep(if self.check == FAILOVER { FAILOVER_PAUSE } else { PAUSE });
                 }
                 result => break result,
             }
@@ -65,14 +83,18 @@ impl Health {
     }
 
     fn request(&self) -> Result<String, CliError> {
-        let url = format!("http://{}/{}", self.admin, self.check);
+        let mut url = format!("http://{}/{}", self.admin, self.check);
+        if !self.ignore.is_empty() {
+            url = format!("{url}?ignore={}", self.ignore.join(","));
+        }
         let failed = |error: ureq::Error| {
             CliError::unreachable(format!("{url}: {error}"))
                 .hint("check that the broker is running, or give its admin port with --admin")
         };
 
+        let timeout = if self.check == FAILOVER { FAILOVER_TIMEOUT } else { REQUEST_TIMEOUT };
         let config = ureq::Agent::config_builder()
-            .timeout_global(Some(REQUEST_TIMEOUT))
+            .timeout_global(Some(timeout))
             .http_status_as_error(false)
             .max_redirects(0)
             .proxy(None);
@@ -83,6 +105,9 @@ impl Health {
         match response.status().as_u16() {
             200 => Ok(message),
             503 => Err(CliError::refused(message)),
+            401 | 403 | 404 if self.check == FAILOVER => Err(CliError::refused(
+                "this node runs an older version without the failover check; use `millrace health insync`",
+            )),
             status => Err(CliError::refused(format!("{url}: unexpected HTTP status {status}"))),
         }
     }

@@ -22,6 +22,7 @@ mod cluster;
 mod config;
 mod connection;
 mod consume;
+mod dev;
 mod doctor;
 mod error;
 mod feature;
@@ -49,6 +50,7 @@ mod selector;
 mod settings;
 mod start;
 mod tier;
+mod time;
 mod topic;
 mod transaction;
 mod tune;
@@ -65,12 +67,14 @@ use millrace_text::units::Unit;
 use millrace_text::{redact, version};
 
 use connection::Common;
+pub use dev::{Dev, DevBroker};
 use error::CliError;
 pub use placement::plan;
 
 const EXAMPLES: &str = "\
 Examples:
   millrace                                       run a broker on 127.0.0.1:9092 with data in ./data
+  millrace dev                                   the same for development, with temporary data
   millrace --config server.properties            run with an Apache Kafka configuration
   millrace --config FILE --check-config          check a configuration without starting
   millrace --join HOST:9092                      join HOST's cluster
@@ -85,6 +89,7 @@ Run `millrace COMMAND --help` for details.";
 #[derive(Debug, Parser)]
 #[command(name = "millrace", version = version::description())]
 #[command(args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
+#[command(subcommands = [Dev::command()])]
 pub struct Arguments {
     /// The command. Without one, the broker runs.
     #[command(subcommand)]
@@ -208,7 +213,7 @@ pub enum Tool {
     /// List, describe and abort transactions.
     #[command(subcommand)]
     Transaction(transaction::Transaction),
-    /// Create, list and delete SCRAM users.
+    /// Create and delete SCRAM users, and list all users.
     #[command(subcommand)]
     User(user::User),
     /// Allow and deny access with ACLs (needs an authorizer on the broker).

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use millrace_net::messages::metadata::MetadataResponseTopic;
-use millrace_text::parse_timestamp;
 use millrace_text::units::Unit;
 
 use crate::cluster::Cluster;
@@ -89,7 +88,7 @@ impl FromStr for Start {
             }
             Ok(number) if number < 0 => Ok(Self::Last(number.saturating_neg())),
             Ok(number) => Ok(Self::Offset(number)),
-            Err(_) => parse_timestamp(text).map(Self::Time).ok_or_else(refuse),
+            Err(_) => crate::time::parse(text).map(Self::Time).ok_or_else(refuse),
         }
     }
 }

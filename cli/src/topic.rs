@@ -44,7 +44,7 @@ const RECOMMENDED_REPLICAS: usize = 3;
 const EXAMPLES: &str = "\
 Examples:
   millrace topic create logs --partitions 4 --config retention.ms=7d
-  millrace topic create app-logs --preset logs
+  millrace topic create app-logs --preset compressed-logs
   millrace topic create users --config cleanup.policy=compact --if-not-exists";
 
 #[derive(Debug, Subcommand)]

@@ -1,10 +1,15 @@
-//! `millrace user` manages SCRAM credentials.
+//! `millrace user` manages SCRAM credentials, and reports the other ways in which a user can log in.
 
+mod logins;
+
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use console::Term;
+use millrace_checks::logins::LoginKind;
+use millrace_net::ErrorCode;
 use millrace_net::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
@@ -13,10 +18,11 @@ use millrace_net::messages::describe_user_scram_credentials::{
 };
 use millrace_sasl::scram::{Hash, ITERATIONS_MIN};
 use millrace_sasl::{Mechanism, Secret};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::Common;
+use self::logins::Logins;
 use super::error::{CliError, Failures, check};
+use super::{Common, output};
 use millrace_client::Client;
 
 /// A generated password has this many characters.
@@ -31,12 +37,12 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum User {
-    /// Create a SCRAM user, or change a user's password.
+    /// Create a SCRAM user, or change a user's SCRAM password.
     Create(Create),
-    /// List the SCRAM users.
+    /// List the SCRAM and PLAIN users.
     #[command(after_help = examples!["user list"])]
     List(List),
-    /// Delete SCRAM users. Their existing connections stay authenticated.
+    /// Delete SCRAM users, and fail if one can still log in. Existing connections stay authenticated.
     #[command(after_help = examples!["user delete alice"])]
     Delete(Delete),
 }
@@ -112,9 +118,29 @@ impl Create {
                 salted_password: salted_password.into(),
             }],
         };
+        // These requests come first, because the user may be changing its own password.
+        let name = &self.name;
+        let logins = Logins::request(&mut cluster);
+        let existing = mechanisms_of(&mut cluster.bootstrap, name).unwrap_or_default();
         change(&mut cluster.bootstrap, &request)?;
 
-        let name = &self.name;
+        if let Some(remaining) = logins.remaining(name) {
+            output::warn(&remaining.to_string());
+        }
+        for other in existing.iter().filter(|other| *other != mechanism) {
+            let other = name_of(*other);
+            output::warn(&format!(
+                "user {name} can still log in with its {other} password; change that with --mechanism {other}"
+            ));
+        }
+        if let Some(places) = logins.places(LoginKind::OwnScram, name)
+            && existing.contains(mechanism)
+        {
+            output::warn(&format!(
+                "nodes log in as {name} ({places}), so a new password breaks failover; run `millrace doctor`"
+            ));
+        }
+
         let generated = if is_generated { Some(password.reveal()) } else { None };
         let text = match generated {
             Some(password) => format!(
@@ -185,18 +211,39 @@ fn describe_users(
     Ok(response.results)
 }
 
+/// Returns the ids of the mechanisms for which a user has credentials. Fails if there are none.
+fn mechanisms_of(client: &mut Client, name: &str) -> Result<Vec<i8>, CliError> {
+    let users = describe_users(client, Some(vec![UserName { name: name.to_owned() }]))?;
+    for user in &users {
+        check(format_args!("user {name}"), user.error_code, user.error_message.as_deref())?;
+    }
+    Ok(users.iter().flat_map(|user| &user.credential_infos).map(|info| info.mechanism).collect())
+}
+
+fn name_of(mechanism: i8) -> &'static str {
+    MECHANISMS.iter().find(|(id, ..)| *id == mechanism).map_or("unknown", |(.., name)| name)
+}
+
 impl List {
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
-        let users = describe_users(&mut cluster.bootstrap, None)?;
-        let row = |user: DescribeUserScramCredentialsResult| {
-            let mechanisms = user.credential_infos.iter().map(|info| {
-                let entry = MECHANISMS.iter().find(|(id, ..)| *id == info.mechanism);
-                json!(entry.map_or("unknown", |(.., name)| name))
-            });
-            vec![json!(user.user), Value::Array(mechanisms.collect())]
-        };
-        let rows = users.into_iter().map(row).collect();
+        let mut users: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for user in describe_users(&mut cluster.bootstrap, None)? {
+            let mechanisms = user.credential_infos.iter().map(|info| name_of(info.mechanism));
+            users.insert(user.user, mechanisms.collect());
+        }
+
+        let logins = Logins::request(&mut cluster);
+        for kind in [LoginKind::Plain, LoginKind::DelegationToken] {
+            for user in logins.users(kind) {
+                users.entry(user.to_owned()).or_default().push(kind.name());
+            }
+        }
+
+        let rows = users
+            .into_iter()
+            .map(|(user, mechanisms)| vec![json!(user), json!(mechanisms)])
+            .collect();
         self.common.output().rows(&["user", "mechanisms"], rows, "no users")
     }
 }
@@ -204,10 +251,17 @@ impl List {
 impl Delete {
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
+        let logins = Logins::request(&mut cluster);
+        if let Some(places) = logins.places(LoginKind::Bearer, "") {
+            output::warn(&format!(
+                "the identity provider decides who can log in with OAUTHBEARER at {places}"
+            ));
+        }
+
         let mut failures = Failures::default();
         let mut deleted = Vec::new();
         for name in &self.names {
-            match delete(&mut cluster.bootstrap, name) {
+            match delete(&mut cluster.bootstrap, &logins, name) {
                 Ok(()) => deleted.push(name.as_str()),
                 Err(error) => failures.record(error)?,
             }
@@ -221,19 +275,25 @@ impl Delete {
     }
 }
 
-/// Deletes a user's credentials for every mechanism, which requires looking them up first.
-fn delete(client: &mut Client, name: &str) -> Result<(), CliError> {
-    let requested = vec![UserName { name: name.to_owned() }];
-    let users = describe_users(client, Some(requested))?;
-    for user in &users {
-        check(format_args!("user {name}"), user.error_code, user.error_message.as_deref())?;
+/// Deletes a user's SCRAM credentials. Fails afterwards if the user can still log in.
+fn delete(client: &mut Client, logins: &Logins, name: &str) -> Result<(), CliError> {
+    if let Some(places) = logins.places(LoginKind::OwnScram, name) {
+        return Err(CliError::refused(format!(
+            "user {name} was kept, because nodes log in as that user ({places})"
+        ))
+        .hint("move the nodes to a new user first"));
     }
 
-    let deletions = users
-        .iter()
-        .flat_map(|user| &user.credential_infos)
-        .map(|info| ScramCredentialDeletion { name: name.to_owned(), mechanism: info.mechanism });
-    let request =
-        AlterUserScramCredentialsRequest { deletions: deletions.collect(), upsertions: Vec::new() };
-    change(client, &request)
+    let remaining = logins.remaining(name);
+    let mechanisms = match mechanisms_of(client, name) {
+        Err(error) if error.code == Some(ErrorCode::ResourceNotFound) => {
+            return Err(remaining.unwrap_or(error));
+        }
+        result => result?,
+    };
+
+    let deletion = |mechanism| ScramCredentialDeletion { name: name.to_owned(), mechanism };
+    let deletions = mechanisms.into_iter().map(deletion).collect();
+    change(client, &AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() })?;
+    remaining.map_or(Ok(()), |error| Err(error.hint("its SCRAM credentials were deleted")))
 }

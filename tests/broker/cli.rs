@@ -10,6 +10,7 @@ mod console;
 mod consumers;
 mod containers;
 mod conventions;
+mod dev;
 mod doctor;
 mod groups;
 mod lost_records;

@@ -24,6 +24,7 @@ mod corrupt;
 mod descriptors;
 mod distance;
 mod dynamic;
+mod failover;
 mod fast_paths;
 mod fetch_sessions;
 mod fetch_waits;

@@ -26,7 +26,7 @@ pub(crate) use self::cluster::{
     Client, Cluster, Node, NodeConfig, PLACED, PartitionState, await_formed, concurrently,
     has_open_replica,
 };
-pub(crate) use self::network::{Link, Network};
+pub(crate) use self::network::{Link, Network, PacketFilter};
 pub(crate) use self::ports::{ANY_PORT, reserve_address, start_closing_server};
 pub(crate) use self::process::{MILLRACE, Process};
 pub(crate) use self::sandbox::{new_boot, require_programs, run};

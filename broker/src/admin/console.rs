@@ -4,6 +4,7 @@
 //! a response does not grow with the number of partitions.
 
 mod details;
+pub(super) mod failover;
 mod lists;
 mod mirrors;
 mod moves;
@@ -17,12 +18,14 @@ use std::time::Instant;
 
 use millrace_text::escapes::printable_json;
 
+use self::failover::{FailoverRounds, Round};
 use self::query::Query;
 use self::snapshot::Snapshot;
 use super::MetricSources;
 use super::http::Reply;
 use super::peers::{Peers, REUSE};
 use crate::metrics::report::ReportKind;
+use crate::setup::Setup;
 
 /// The state that requests share.
 #[derive(Debug)]
@@ -30,12 +33,25 @@ pub struct Console {
     /// The latest snapshot, and when it was completed.
     latest: Mutex<Option<(Instant, Arc<Snapshot>)>>,
     detail_peers: Arc<Peers>,
+    failover: Arc<FailoverRounds>,
 }
 
 impl Default for Console {
     fn default() -> Self {
-        Self { latest: Mutex::default(), detail_peers: Arc::new(Peers::new(ReportKind::Details)) }
+        Self {
+            latest: Mutex::default(),
+            detail_peers: Arc::new(Peers::new(ReportKind::Details)),
+            failover: Arc::default(),
+        }
     }
+}
+
+fn take_snapshot(
+    setup: &Arc<Setup>,
+    sources: &MetricSources,
+    failover: Option<Arc<Round>>,
+) -> Snapshot {
+    Snapshot::take(setup, sources.view(), &sources.peers, &sources.console.detail_peers, failover)
 }
 
 /// Responds to a request for a path that no other module serves.
@@ -64,12 +80,8 @@ pub(super) fn reply(path: &str, query: &str, sources: &MetricSources) -> Reply {
         let mut latest = sources.console.latest.lock().unwrap_or_else(PoisonError::into_inner);
         latest.take_if(|(taken_at, _)| taken_at.elapsed() >= REUSE);
         let (_, snapshot) = latest.get_or_insert_with(|| {
-            let snapshot = Snapshot::take(
-                setup,
-                sources.view(),
-                &sources.peers,
-                &sources.console.detail_peers,
-            );
+            let failover = sources.console.failover.recent(setup, sources.view());
+            let snapshot = take_snapshot(setup, sources, failover);
             (Instant::now(), Arc::new(snapshot))
         });
         Arc::clone(snapshot)

@@ -46,7 +46,7 @@ pub(super) fn alive() -> Reply {
     Reply::text("alive\n".to_owned())
 }
 
-fn not_ready(reason: &str) -> Reply {
+pub(super) fn not_ready(reason: &str) -> Reply {
     Reply::unavailable(format!("not ready: {reason}\n"))
 }
 
@@ -63,27 +63,26 @@ fn stall_reason(sources: &MetricSources) -> Option<&'static str> {
     }
 }
 
-/// Responds to `/readyz`, `/caughtup` or `/insync`.
-pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
+/// Returns why the node fails `/readyz`, `/caughtup` or `/insync`, if it does.
+pub(super) fn blocker(path: &str, sources: &MetricSources) -> Option<String> {
     if let Some(reason) = sources.counters_of_shard_0().and_then(|shard| shard.idle_reason.get()) {
-        return not_ready(reason);
+        return Some(reason.clone());
     }
     if let Some(reason) = stall_reason(sources) {
-        return not_ready(reason);
+        return Some(reason.to_owned());
     }
 
     if sources.sum(|shard| shard.tier_replaced.get()) > 0 {
-        return not_ready(
-            "this cluster was replaced by one that was restored from its object store",
+        return Some(
+            "this cluster was replaced by one that was restored from its object store".to_owned(),
         );
     }
 
     let serving = sources.serving_count();
     let shard_count = sources.shards.len();
-    let offline = sources.sum(|shard| shard.partitions_offline.get());
     let lagging =
         sources.sum(|shard| shard.replicas_without_log.get() + shard.replicas_out_of_sync.get());
-    let blocker = match path {
+    match path {
         _ if serving < shard_count => Some(format!("{serving} of {shard_count} shards serve")),
         "/caughtup" if sources.sum(|shard| shard.caught_up.get()) == 0 => {
             Some(format!("this node is catching up; {lagging} of its replicas are not in sync"))
@@ -95,9 +94,13 @@ pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
             sources.counters_of_shard_0().and_then(|shard| (*shard.restart_blocker.read()).clone())
         }
         _ => None,
-    };
+    }
+}
 
-    match blocker {
+/// Responds to `/readyz`, `/caughtup` or `/insync`.
+pub(super) fn readiness(path: &str, sources: &MetricSources) -> Reply {
+    let offline = sources.sum(|shard| shard.partitions_offline.get());
+    match blocker(path, sources) {
         Some(reason) => not_ready(&reason),
         None if offline == 0 => Reply::text("ready\n".to_owned()),
         None => Reply::text(format!(

@@ -11,6 +11,8 @@ use super::hosts::AllowedHosts;
 
 /// The paths that are open to all, because service managers and orchestrators poll them.
 const HEALTH_CHECKS: [&str; 4] = ["/healthz", "/readyz", "/caughtup", "/insync"];
+/// This health check is open too, but it waits for the other nodes.
+const FAILOVER_CHECK: &str = "/failover";
 /// The maximum size of a request head.
 pub(super) const HEAD_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of header fields in a request.
@@ -64,7 +66,7 @@ impl Head {
         let target = request.path.and_then(|path| path.split('#').next()).unwrap_or_default();
         let path = target.split('?').next().unwrap_or_default();
 
-        let is_protected = !HEALTH_CHECKS.contains(&path);
+        let is_protected = !HEALTH_CHECKS.contains(&path) && path != FAILOVER_CHECK;
         // A request without the header is not a browser's.
         let mut hosts =
             request.headers.iter().filter(|field| field.name.eq_ignore_ascii_case("host"));

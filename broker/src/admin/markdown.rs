@@ -26,7 +26,7 @@ If another process has the default port, the broker logs a warning and uses a fr
 address cannot be bound, the broker does not start. An empty value disables the port.
 
 The port serves HTTP/1.1 GET and HEAD: one request per connection, and 5 seconds for each. Health checks
-always get a response, and at most 16 other requests run at a time. Beyond 64 idle connections, the oldest is
+except `/failover` always get a response, and at most 16 other requests run at a time. Beyond 64 idle connections, the oldest is
 closed. The port has no TLS. It requires no authentication unless `millrace.admin.password` is set;
 then every path except the health checks needs that password, by HTTP Basic authentication or as a bearer token.
 On loopback, the port [checks the `Host` header](SECURITY.md#the-admin-port).
@@ -46,7 +46,8 @@ On loopback, the port [checks the `Host` header](SECURITY.md#the-admin-port).
 | `/healthz` | 200 while the process is running |
 | `/readyz` | 200 once all shards serve clients; 503 before that, during shutdown, while the node is stalled or unreachable, and once a restore has replaced its cluster. A second line reports offline partitions |
 | `/caughtup` | Like `/readyz`, but also 503 after a start until this node has rejoined its ISRs and the quorum. Use it as the readiness probe in Kubernetes |
-| `/insync` | Like `/readyz`, but also 503 while any partition of the cluster is under-replicated or the quorum cannot lose a voter. Wait for it during a rolling restart; do not use it as a readiness probe |
+| `/insync` | Like `/readyz`, but also 503 while any partition of the cluster is under-replicated or the quorum cannot lose a voter. Do not use it as a readiness probe |
+| `/failover` | Like `/insync`, but also 503 unless the cluster [survives the loss of any one node](TROUBLESHOOTING.md#the-verdict-on-failover). It takes up to several seconds, and at most four such requests run at a time. `?ignore=CHECK,CHECK` disregards those checks |
 
 Counters start at 0 when the process starts. Values are summed over the shards, except for maximums and timestamps.
 ";

@@ -207,7 +207,7 @@ fn call(
     Ok(Arc::new(response.report))
 }
 
-fn connect(setup: &Setup, view: &ClusterView, id: BrokerId) -> Result<Client, Missing> {
+pub(super) fn connect(setup: &Setup, view: &ClusterView, id: BrokerId) -> Result<Client, Missing> {
     let destination = route(setup, view, id)
         .and_then(|(listener, address)| Some((setup.peer_config(listener)?, address)));
     let Some((config, address)) = destination else {

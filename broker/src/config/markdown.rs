@@ -27,7 +27,7 @@ dynamic configuration, then by a broker's own dynamic configuration, then by a t
   `millrace.shards`. `CLUSTER_ID`, `KAFKA_CLUSTER_ID` or `KAFKA_KRAFT_CLUSTER_ID` sets the cluster ID.
   `-Djava.security.auth.login.config=FILE` in `KAFKA_OPTS` names a JAAS file, whose section
   `LISTENER.KafkaServer` or `KafkaServer` applies to a listener without its own `sasl.jaas.config`.
-- Without a file, the broker listens on `127.0.0.1:9092` and stores its data in `./data`. If the
+- Without a file, the broker listens on port 9092 of `127.0.0.1` and `::1`, and stores its data in `./data`. If the
   environment describes a node (its ID, roles or listeners), the broker listens on all interfaces, as Kafka
   does. With a file, Kafka's defaults apply: all interfaces, and `/tmp/kafka-logs`. The broker logs a warning
   if the file omits either setting. A broker that has data in `./data` and none in `/tmp/kafka-logs` keeps

@@ -148,6 +148,8 @@ macro_rules! counters {
             pub(crate) refused_topics: Published<Rejections>,
             /// The recent failed logins.
             pub(crate) failed_logins: Published<Rejections>,
+            /// The recent failed TLS handshakes.
+            pub(crate) failed_handshakes: Published<Rejections>,
             /// The clients that have recently received producer ids.
             pub(crate) new_producer_ids: Published<NewProducerIds>,
             /// The clients from which a request was arriving at the latest sample.
@@ -202,6 +204,7 @@ macro_rules! counters {
                     rejected: Published::default(),
                     refused_topics: Published::default(),
                     failed_logins: Published::default(),
+                    failed_handshakes: Published::default(),
                     new_producer_ids: Published::default(),
                     receiving_from: Published::default(),
                     replica_faults: Published::default(),

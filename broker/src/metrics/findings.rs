@@ -144,6 +144,7 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
         (RejectionKind::Batch, Check::RecordsRejected),
         (RejectionKind::Topic, Check::TopicRefused),
         (RejectionKind::Login, Check::LoginsFailing),
+        (RejectionKind::Handshake, Check::LoginsFailing),
     ] {
         for summary in rejected::summaries(shards, kind) {
             let check = check.name().to_owned();

@@ -21,6 +21,8 @@ pub(crate) enum RejectionKind {
     /// A topic of a Metadata request.
     Topic,
     Login,
+    /// A TLS handshake.
+    Handshake,
 }
 
 /// What a series of rejections has in common. All fields are empty for those beyond a shard's limit.
@@ -54,6 +56,7 @@ pub(crate) fn of_node(shards: &[&Counters], kind: RejectionKind) -> Rejections {
             RejectionKind::Batch => &shard.rejected,
             RejectionKind::Topic => &shard.refused_topics,
             RejectionKind::Login => &shard.failed_logins,
+            RejectionKind::Handshake => &shard.failed_handshakes,
         };
         for (key, series) in published.read().iter() {
             let sum = combined.entry(key.clone()).or_default();
@@ -70,7 +73,7 @@ pub(crate) fn of_node(shards: &[&Counters], kind: RejectionKind) -> Rejections {
 /// Returns a summary of each series, beginning with the longest.
 pub(super) fn summaries(shards: &[&Counters], kind: RejectionKind) -> Vec<String> {
     let mut rejected = of_node(shards, kind);
-    if kind == RejectionKind::Login {
+    if matches!(kind, RejectionKind::Login | RejectionKind::Handshake) {
         rejected.retain(|_, series| series.count >= FAILED_LOGINS_MIN);
     }
 
@@ -85,10 +88,15 @@ pub(super) fn summaries(shards: &[&Counters], kind: RejectionKind) -> Vec<String
         RejectionKind::Batch => "rejected batches",
         RejectionKind::Topic => "refused metadata requests",
         RejectionKind::Login => "failed logins",
+        RejectionKind::Handshake => "failed TLS handshakes",
     };
     let named = ranked.iter().take(FINDINGS_MAX).map(|(key, series)| {
         let RejectionKey { topic, client_id, error } = key;
         let RejectionSeries { count, host, cause, .. } = series;
+        if kind == RejectionKind::Handshake {
+            return format!("{subject} ({count}) from {client_id} {cause}");
+        }
+
         let topic = if topic.is_empty() { String::new() } else { format!(" for topic {topic}") };
         let host = host.map(|host| format!(" at {host}")).unwrap_or_default();
         format!("{subject} ({count}){topic} from client {client_id:?}{host}: {error}: {cause}")

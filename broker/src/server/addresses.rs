@@ -7,7 +7,7 @@ use std::sync::Arc;
 use millrace_io::ShardId;
 use millrace_uring::{Driver, sys};
 
-use crate::config::{BrokerConfig, Listener};
+use crate::config::{BrokerConfig, Listener, Loaded, Origin};
 use crate::logging::target;
 use crate::shard::MessageBatch;
 
@@ -76,6 +76,19 @@ pub(super) fn to_bind(
         }
     }
     Ok(requested)
+}
+
+/// Returns `::1` for the built-in listener, because many hosts resolve `localhost` to it first. It
+/// returns `None` if listeners are configured, or if this host cannot bind that address.
+#[expect(clippy::disallowed_types, reason = "this only probes the port; the driver binds it later")]
+pub(super) fn ipv6_loopback(loaded: &Loaded) -> Option<BindAddress> {
+    let mut settings = loaded.statics.iter();
+    settings.find(|(name, setting)| *name == "listeners" && setting.origin == Origin::Local)?;
+
+    let built_in = loaded.config.listeners.bound.first()?;
+    std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, built_in.port)).ok()?;
+    let listener = Listener { host: Ipv6Addr::LOCALHOST.to_string(), ..built_in.clone() };
+    Some(BindAddress { listener, shard: None })
 }
 
 /// Detects an address that is in use before anything is created in the log directories.

@@ -1,12 +1,14 @@
-//! Checks for `doctor` what this node would need after a failure: new connections to the other
-//! nodes, and files with which it can restart.
+//! Checks what this node would need after a failure: new connections to the other nodes, the same
+//! settings as theirs, and files with which it can restart.
 //!
 //! The checks block, so they have a thread of their own. Requests that arrive during one round
 //! share the next, so no result is older than its request.
 
+mod admission;
 mod connections;
+mod future_topics;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
@@ -18,21 +20,22 @@ use millrace_net::messages::api_versions::FindingReport;
 use millrace_replication::Image;
 use millrace_uring::sys;
 
-use self::connections::{Access, Attempt, DialError, Dialer};
+use self::admission::Admission;
+use self::connections::{Access, Attempt, DialError, Dialer, Reached};
 use super::keystores::{self, ListenerTlsError};
 use super::token_keys::{self, JwksError};
-use crate::config::{BrokerConfig, PeerConfig};
+use crate::config::{BrokerConfig, PeerConfig, Statics, common, topic_config};
 use crate::listener_tls::replacement::{NodeUse, ReplacementError, ReplacementRules};
 use crate::listener_tls::{ListenerTls, StoreFiles};
 use crate::setup::Setup;
-use crate::shared::failover::{self, FailoverJob, QUEUED_MAX};
+use crate::shared::failover::{self, FailoverJob, PeerIdentity, QUEUED_MAX};
 use crate::startup::security_with;
 
 /// The pause after a round, which limits the connections that requests can cause.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads the configuration as a restart would. It returns `None` if that is invalid.
-pub(super) type ReadConfig = Box<dyn Fn() -> Option<BrokerConfig> + Send>;
+pub(super) type ReadConfig = Box<dyn Fn() -> Option<(BrokerConfig, Statics)> + Send>;
 
 /// Why a restart would fail.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +60,7 @@ struct Checker {
 /// Starts the thread of the checks.
 pub(super) fn start(setup: Arc<Setup>, read_config: ReadConfig) -> io::Result<()> {
     let queue = failover::open().ok_or(io::ErrorKind::AlreadyExists)?;
-    let checker = Checker { dialer: Dialer::new(setup.node_id), setup, read_config };
+    let checker = Checker { dialer: Dialer::new(&setup), setup, read_config };
 
     let thread = thread::Builder::new().name("failover-checks".to_owned());
     thread.spawn(move || checker.serve(&queue)).map(drop)
@@ -92,7 +95,8 @@ impl Checker {
             // A node without these settings lets no other node join.
             let Some(running) = self.setup.peer_config(listener) else { continue };
             let current = self.current_security(running);
-            let next = stored.as_ref().ok().and_then(|stored| self.next_security(running, stored));
+            let next =
+                stored.as_ref().ok().and_then(|(config, _)| self.next_security(running, config));
 
             for target in targets.iter().filter(|target| target.listener == listener) {
                 let start = |security| self.dialer.start(target, security);
@@ -100,16 +104,88 @@ impl Checker {
             }
         }
 
+        let mut peers = BTreeMap::new();
         for (target, current, next) in attempts {
-            let (check, error) = match (current.map(Attempt::wait), next.map(Attempt::wait)) {
-                (Some(Err(error)), _) => (FailoverCheck::NewConnectionFails, error),
-                (_, Some(Err(error))) => (FailoverCheck::RestartWouldFail, error),
-                (Some(Ok(Access::Confirmed)), Some(Ok(Access::Unconfirmed))) => {
-                    (FailoverCheck::RestartWouldFail, DialError::NotANode)
+            let current = current.map(Attempt::wait);
+            let failure = match (&current, next.map(Attempt::wait)) {
+                (Some(Err(error)), _) => {
+                    Some((FailoverCheck::NewConnectionFails, error.to_string()))
                 }
-                _ => continue,
+                (_, Some(Err(error))) => Some((FailoverCheck::RestartWouldFail, error.to_string())),
+                (Some(Ok(current)), Some(Ok(next)))
+                    if (current.access, next.access)
+                        == (Access::Confirmed, Access::Unconfirmed) =>
+                {
+                    Some((FailoverCheck::RestartWouldFail, DialError::NotANode.to_string()))
+                }
+                _ => None,
             };
-            findings.push(finding(check, format_args!("no connection to {target}: {error}")));
+
+            if let Some((check, error)) = failure {
+                findings.push(finding(check, format_args!("no connection to {target}: {error}")));
+            }
+            if let (Some(id), Some(Ok(reached))) = (target.node, current) {
+                peers.entry(id).or_insert(reached);
+            }
+        }
+
+        if let Ok((config, statics)) = &stored {
+            findings.extend(self.refused_after_restart(image, config, statics, &peers));
+        }
+        findings.extend(self.check_settings(image, &peers));
+        findings
+    }
+
+    /// Reports the nodes that this one admits now, and would refuse with the stored configuration.
+    fn refused_after_restart(
+        &self,
+        image: &Image,
+        config: &BrokerConfig,
+        statics: &Statics,
+        peers: &BTreeMap<i32, Reached>,
+    ) -> Vec<FindingReport> {
+        let running = Admission::running(&self.setup, image);
+        let restarted = running.restarted(config, statics, image);
+
+        let mut findings = Vec::new();
+        for (id, reached) in peers {
+            for peer in PeerIdentity::all_in(&reached.settings) {
+                if let Err(refusal) = running.check_change(&restarted, &peer, reached.ip) {
+                    let PeerIdentity { principal, listener, .. } = peer;
+                    let summary = format!(
+                        "it would refuse node {id} ({principal}) at listener {listener}: {refusal}"
+                    );
+                    findings.push(finding(FailoverCheck::RestartWouldFail, summary));
+                }
+            }
+        }
+        findings
+    }
+
+    /// Reports the settings that differ from another broker's, or that suit no failover.
+    fn check_settings(&self, image: &Image, peers: &BTreeMap<i32, Reached>) -> Vec<FindingReport> {
+        let setup = &self.setup;
+        if !setup.has_broker() {
+            return Vec::new();
+        }
+
+        let view = topic_config::view(setup, image);
+        let brokers: Vec<_> = image.live_brokers().map(|broker| broker.id.0).collect();
+        let count = i32::try_from(brokers.len()).unwrap_or(i32::MAX);
+        let unsuitable = future_topics::check(&view, image, count).into_iter();
+        let mut findings: Vec<_> =
+            unsuitable.map(|(check, summary)| finding(check, summary)).collect();
+
+        // All brokers compare themselves with the first, so that a difference is reported only once.
+        let first =
+            peers.iter().find(|(id, reached)| brokers.contains(id) && !reached.settings.is_empty());
+        if let Some((&id, reached)) = first.filter(|(id, _)| **id < setup.node_id) {
+            let cluster_id = Arc::clone(&connections::cluster_view(setup).id);
+            let own =
+                [common::values(setup, &view), common::digests(setup, &view, &cluster_id)].concat();
+            let differences = common::differences(&own, &reached.settings, id).into_iter();
+            findings
+                .extend(differences.map(|summary| finding(FailoverCheck::SettingsDiffer, summary)));
         }
         findings
     }
@@ -126,8 +202,11 @@ impl Checker {
 
     /// Returns the configuration on disk, if the node could start with it and the other nodes would
     /// accept its certificates at `node_listeners`.
-    fn stored_config(&self, node_listeners: &BTreeSet<&str>) -> Result<BrokerConfig, RestartError> {
-        let config = (self.read_config)().ok_or(RestartError::Config)?;
+    fn stored_config(
+        &self,
+        node_listeners: &BTreeSet<&str>,
+    ) -> Result<(BrokerConfig, Statics), RestartError> {
+        let (config, statics) = (self.read_config)().ok_or(RestartError::Config)?;
         token_keys::check_files(&config)?;
 
         for (name, tls) in keystores::configured(&config) {
@@ -141,7 +220,7 @@ impl Checker {
                     .map_err(|error| RestartError::Rejected(name.clone(), Box::new(error)))?;
             }
         }
-        Ok(config)
+        Ok((config, statics))
     }
 
     /// Returns the settings in use, without the TLS sessions that could be resumed.

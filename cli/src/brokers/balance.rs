@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use millrace_balance::Load;
+use millrace_replication::controller::is_internal_topic;
 use serde_json::{Value, json};
 
 use super::votes;
@@ -39,6 +40,19 @@ pub(super) fn balance(
              `millrace cluster log-dirs`"
         ))?;
     }
+
+    let short = count_below(&assignments, &proposal, replicas);
+    if short > 0 {
+        let running = hosts.iter().filter(|host| host.is_up).count();
+        let error = CliError::refused(format!(
+            "{short} partitions cannot get {replicas} replicas with the {running} running brokers"
+        ));
+        refuse_plan(
+            error.hint("repeat the command when enough brokers run and have room"),
+            execution,
+        )?;
+    }
+
     execution.apply(common, &mut cluster, &proposal.moves, Wait::All)?;
     if !execution.execute {
         return Ok(());
@@ -53,6 +67,25 @@ pub(super) fn balance(
     if let Some(third) = votes::plan_third(&mut cluster, None) {
         votes::add_third(output, &mut cluster, &third)?;
     }
+    Ok(())
+}
+
+/// Returns the number of partitions that have fewer than `replicas` after the plan.
+fn count_below(assignments: &[Assignment], proposal: &Proposal, replicas: usize) -> usize {
+    let before = assignments.iter().filter(|assignment| assignment.replicas.len() < replicas);
+    let raised = proposal
+        .moves
+        .iter()
+        .filter(|planned| planned.from.replicas.len() < replicas && planned.to.len() >= replicas);
+    before.count() - raised.count()
+}
+
+/// Fails if the plan is to be carried out, and otherwise warns that it would be refused.
+fn refuse_plan(error: CliError, execution: Execution) -> Result<(), CliError> {
+    if execution.execute {
+        return Err(error);
+    }
+    output::warn(&format!("--execute would fail: {error}"));
     Ok(())
 }
 
@@ -110,7 +143,12 @@ pub(super) fn balance_disks(common: &Common, execute: bool) -> Result<(), CliErr
 }
 
 /// Plans to move all replicas and the quorum vote off a broker, and does so with `--execute`.
-pub(super) fn drain(common: &Common, broker: i32, execution: Execution) -> Result<(), CliError> {
+pub(super) fn drain(
+    common: &Common,
+    broker: i32,
+    allows_fewer_replicas: bool,
+    execution: Execution,
+) -> Result<(), CliError> {
     let mut cluster = common.connect()?;
     let output = common.output();
     let voter_change = votes::plan_removal(&mut cluster, broker)?;
@@ -126,7 +164,21 @@ pub(super) fn drain(common: &Common, broker: i32, execution: Execution) -> Resul
     let measurements = measure(&mut cluster, output)?;
     let proposal = plan::drain(&hosts, &assignments, &measurements, &drained, broker);
     show(output, &proposal, &measurements)?;
-    if proposal.moves.iter().any(|planned| planned.to.len() < planned.from.replicas.len()) {
+    let lowered =
+        proposal.moves.iter().filter(|planned| planned.to.len() < planned.from.replicas.len());
+    let lowered: Vec<_> = lowered.map(|planned| &planned.from.topic).collect();
+
+    // Draining a running broker shrinks a cluster on purpose, and internal topics grow again by themselves.
+    let is_down = !hosts.iter().any(|host| host.id == broker && host.is_up);
+    if is_down && !allows_fewer_replicas && lowered.iter().any(|topic| !is_internal_topic(topic)) {
+        let error = CliError::refused(format!(
+            "no other broker can replace broker {broker}, so its partitions would lose a replica for good"
+        ));
+        refuse_plan(
+            error.hint("start a new node first, or accept that with --allow-fewer-replicas"),
+            execution,
+        )?;
+    } else if !lowered.is_empty() {
         output.note("this plan lowers the number of replicas, because too few brokers remain")?;
     }
 

@@ -25,6 +25,7 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
     let rack = |id: &i32| cluster.brokers.get(id)?.rack.as_deref();
     let has_racks = cluster.brokers.keys().filter_map(rack).collect::<BTreeSet<_>>().len() > 1;
     let has_several_nodes = cluster.has_several_nodes();
+    let has_controller = cluster.missing_controller().is_none();
     let mut reported_topics = BTreeSet::new();
 
     // The text shows only the first subjects, so the users' topics come first.
@@ -42,20 +43,22 @@ pub(super) fn partitions(report: &mut Report, cluster: &ClusterState) {
         );
 
         let leader = cluster.brokers.get(&partition.leader_id);
+        let min_isr = settings.and_then(|settings| min_isr(settings.get(topic)?));
+        if min_isr.is_none() {
+            report.evidence.mark_incomplete();
+        }
+
         let state = PartitionState {
             // Without a controller, the metadata keeps naming a dead leader.
-            has_leader: leader
-                .is_some_and(|broker| cluster.moves.is_ok() || cluster.reaches(broker)),
+            has_leader: leader.is_some_and(|broker| has_controller || cluster.reaches(broker)),
             is_leader_preferred: moving.is_some() || replicas.first() == Some(&partition.leader_id),
             replicas: replicas.len(),
             in_sync: isr.len(),
-            min_isr: settings.and_then(|settings| min_isr(settings.get(topic)?)).unwrap_or(1),
+            min_isr: min_isr.unwrap_or(1),
         };
 
         report.racks.add_partition(state, &isr.iter().copied());
-        if state.in_sync < state.replicas && state.in_sync == state.min_isr {
-            report.lacks_spare.insert("partitions need every in-sync replica");
-        }
+        report.evidence.add_partition(state);
         if let Some(check) = state.availability() {
             report.add(check, subject);
         }
@@ -179,6 +182,30 @@ mod tests {
         partition.replica_nodes = vec![1, 2, 3];
         partition.isr_nodes = isr.to_vec();
         cluster
+    }
+
+    #[test]
+    fn a_timeout_shows_a_missing_controller_only_on_a_fast_link() {
+        for (has_fast_link, survives) in [(true, Some(false)), (false, None)] {
+            let mut timeout = crate::error::CliError::unreachable("no response");
+            timeout.is_inconclusive = !has_fast_link;
+
+            let mut cluster = cluster_with_isr(&[1, 2, 3]);
+            cluster.has_fast_link = has_fast_link;
+            cluster.quorum = Err(timeout.clone());
+            cluster.moves = Err(timeout.clone());
+            for (id, broker) in &mut cluster.brokers {
+                broker.address = format!("node{id}:9092");
+                broker.identity = Err(timeout.clone());
+            }
+
+            let mut report = Report::default();
+            crate::doctor::nodes::brokers(&mut report, &cluster, 0);
+            crate::doctor::nodes::quorum(&mut report, &cluster);
+            partitions(&mut report, &cluster);
+            assert_eq!(report.evidence.verdict().known(), survives);
+            assert_eq!(report.failed(false).is_empty(), !has_fast_link);
+        }
     }
 
     #[test]

@@ -1,9 +1,8 @@
-//! Determines whether the cluster would survive the loss of any one node.
+//! Collects the results of the failover checks, which the nodes run on request.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
-use millrace_checks::failover::{FailoverCheck, REQUEST_NAME};
+use millrace_checks::failover::{FailoverCheck, PARTITIONS_FIGURE, REQUEST_NAME};
 use millrace_checks::{AnyCheck, Check};
 use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
@@ -19,73 +18,18 @@ const NODE_CHECKS: &[FailoverCheck] = &[
     FailoverCheck::NewConnectionFails,
     FailoverCheck::RestartWouldFail,
     FailoverCheck::CertificateNotLoaded,
+    FailoverCheck::SettingsDiffer,
+    FailoverCheck::InternalTopicNoSpare,
+    FailoverCheck::DefaultNoSpareReplica,
 ];
+/// An older node makes only the others.
+const NEWER_CHECKS: &[FailoverCheck] = NODE_CHECKS.split_at(3).1;
 
 /// Each of these settings fails its check if it is 1 in a cluster of three or more nodes.
 const DEFAULTS: [(&str, FailoverCheck); 2] = [
     ("default.replication.factor", FailoverCheck::DefaultSingleReplica),
     (MIN_ISR, FailoverCheck::DefaultMinIsr),
 ];
-
-/// With any of these, the loss of some node would stop the controller or a partition.
-const FATAL: &[&str] = &[
-    Check::AdvertisedAddress.name(),
-    Check::NoController.name(),
-    Check::FewVoters.name(),
-    Check::PartitionOffline.name(),
-    Check::UnderMinIsr.name(),
-    Check::SingleReplica.name(),
-    Check::NoSpareReplica.name(),
-    FailoverCheck::NewConnectionFails.name(),
-];
-
-/// Whether every partition would still take `acks=all` after the loss of any one node.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Survival {
-    Yes,
-    No(String),
-    Unknown(&'static str),
-}
-
-impl Survival {
-    /// Draws the conclusion from a finished report.
-    pub(super) fn of(report: &Report) -> Self {
-        let [errors, findings] = [false, true].map(|is_strict| report.failed(is_strict));
-        let fatal = findings.iter().copied().filter(|name| FATAL.contains(name));
-        let causes: Vec<_> = fatal.chain(report.lacks_spare.iter().copied()).collect();
-
-        if !causes.is_empty() {
-            Self::No(causes.join(", "))
-        } else if !errors.is_empty() {
-            Self::Unknown("the cluster has errors")
-        } else if findings.contains(&Check::Incomplete.name())
-            || report.has_skipped(FailoverCheck::NewConnectionFails)
-        {
-            Self::Unknown("not everything was checked")
-        } else {
-            Self::Yes
-        }
-    }
-
-    pub(super) const fn known(&self) -> Option<bool> {
-        match self {
-            Self::Yes => Some(true),
-            Self::No(_) => Some(false),
-            Self::Unknown(_) => None,
-        }
-    }
-}
-
-impl fmt::Display for Survival {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("survives the loss of any one node: ")?;
-        match self {
-            Self::Yes => f.write_str("yes"),
-            Self::No(causes) => write!(f, "no ({causes})"),
-            Self::Unknown(reason) => write!(f, "unknown ({reason})"),
-        }
-    }
-}
 
 /// Makes a node try new connections and read its files.
 pub(super) fn request(cluster: &mut Cluster) -> Outcome<Option<NodeReport>> {
@@ -103,34 +47,52 @@ pub(super) fn request_defaults(
 
 /// Reports what the nodes have found, and names those that could not try.
 pub(super) fn nodes(report: &mut Report, cluster: &ClusterState) {
-    if !cluster.has_several_nodes() {
-        report.lacks_spare.insert("only one broker runs");
-    }
+    report.evidence.add_brokers(cluster.has_several_nodes());
 
     let mut reported = BTreeSet::new();
+    let mut partition_counts = Vec::new();
     for (id, broker) in cluster.brokers.iter().filter(|(_, broker)| cluster.reaches(broker)) {
         let query = format!("failover checks of broker {id}");
+        let mut partitions = None;
         match require_if_allowed(report, &query, NODE_CHECKS, &broker.failover) {
             Some(None) => {
                 report.skip(query, NODE_CHECKS, "Apache Kafka and an older Millrace lack them");
             }
-            // A node can have a broker id for each shard.
-            Some(Some(node)) if reported.insert(node.node_id) => {
-                for finding in &node.findings {
-                    // The finding of a newer node is still shown.
-                    let check = FailoverCheck::named(&finding.check)
-                        .map_or(Check::Incomplete.into(), AnyCheck::from);
+            Some(Some(node)) => {
+                partitions = node.balancer.iter().find(|figure| figure.name == PARTITIONS_FIGURE);
+                if partitions.is_none() {
+                    report.skip(query, NEWER_CHECKS, "an older Millrace lacks them");
+                }
+
+                // A node can have a broker id for each shard.
+                let is_new = reported.insert(node.node_id);
+                for finding in node.findings.iter().filter(|_| is_new) {
+                    let check = AnyCheck::of_finding(&finding.check);
                     report.add(check, format_args!("node {}: {}", node.node_id, finding.summary));
                 }
             }
-            Some(Some(_)) | None => {}
+            None => {}
         }
+
+        match partitions {
+            Some(figure) => partition_counts.push(figure.value),
+            None => report.evidence.mark_incomplete(),
+        }
+    }
+
+    let visible = cluster.partitions.len() as i64;
+    if let Some(all) = partition_counts.into_iter().min().filter(|all| *all > visible) {
+        let checks = [Check::PartitionOffline, Check::UnderMinIsr, Check::SingleReplica];
+        let subject = format_args!("{} partitions", all - visible);
+        report.skip(subject, &checks, "they are new, or this user may not describe their topics");
+        report.evidence.mark_incomplete();
     }
 
     let voters = cluster.quorum.iter().flat_map(|quorum| &quorum.current_voters);
     for id in voters.map(|voter| voter.replica_id).filter(|id| !cluster.brokers.contains_key(id)) {
         let query = format_args!("failover checks of node {id}");
         report.skip(query, NODE_CHECKS, "clients cannot reach this node");
+        report.evidence.mark_incomplete();
     }
 }
 
@@ -179,6 +141,8 @@ fn require_if_allowed<'a, T>(
 
 #[cfg(test)]
 mod tests {
+    use millrace_checks::survival::Survival;
+
     use super::*;
     use crate::error::CliError;
 
@@ -192,24 +156,37 @@ mod tests {
     #[test]
     fn a_node_that_cannot_be_checked_leaves_survival_unknown_without_a_warning() {
         let mut cluster = ClusterState::with_brokers(3);
-        assert_eq!(Survival::of(&report_of(&cluster)), Survival::Yes);
+        assert_eq!(report_of(&cluster).evidence.verdict(), Survival::Yes);
 
         let denied = CliError::broker("", ErrorCode::ClusterAuthorizationFailed.code(), None);
-        for outcome in [Ok(None), Err(denied)] {
+        let of_older_node = Some(NodeReport { node_id: 2, ..NodeReport::default() });
+        for outcome in [Ok(None), Ok(of_older_node), Err(denied)] {
             cluster.brokers.get_mut(&2).unwrap().failover = outcome;
             let report = report_of(&cluster);
             assert!(report.failed(true).is_empty());
-            assert_eq!(Survival::of(&report).known(), None);
+            assert_eq!(report.evidence.verdict().known(), None);
         }
     }
 
     #[test]
+    fn hidden_partitions_leave_survival_unknown() {
+        let mut cluster = ClusterState::with_brokers(3);
+        for broker in cluster.brokers.values_mut() {
+            broker.failover.as_mut().unwrap().as_mut().unwrap().balancer[0].value = 1;
+        }
+        assert_eq!(report_of(&cluster).evidence.verdict().known(), None);
+    }
+
+    #[test]
     fn a_single_broker_or_too_few_voters_do_not_survive() {
-        assert_eq!(Survival::of(&report_of(&ClusterState::with_brokers(1))).known(), Some(false));
+        assert_eq!(
+            report_of(&ClusterState::with_brokers(1)).evidence.verdict().known(),
+            Some(false)
+        );
 
         let mut report = report_of(&ClusterState::with_brokers(3));
         report.add(Check::FewVoters, "voters [1]");
-        assert_eq!(Survival::of(&report), Survival::No("few-voters".to_owned()));
+        assert_eq!(report.evidence.verdict(), Survival::No("few-voters".to_owned()));
     }
 
     #[test]

@@ -23,7 +23,9 @@ const VOTER_SILENCE_MS: i64 = 10_000;
 pub(super) fn seeds(report: &mut Report, snapshot: &Snapshot) {
     for seed in &snapshot.seeds {
         match (&seed.metadata, &snapshot.cluster) {
-            (Err(error), _) if seed.is_connected => report.add(Check::NotServing, error.message()),
+            (Err(error), _) if seed.is_connected && !error.is_inconclusive => {
+                report.add(Check::NotServing, error.message());
+            }
             (Err(error), None) => report.add(Check::Unreachable, error.message()),
             (Err(error), Some(_)) => report.add(Check::BootstrapUnreachable, error.message()),
             (Ok(metadata), Some(cluster)) if metadata.cluster_id != cluster.id => {
@@ -80,6 +82,9 @@ pub(super) fn brokers(report: &mut Report, cluster: &ClusterState, now_ms: i64) 
     for (id, broker) in &cluster.brokers {
         let address = &broker.address;
         match &broker.identity {
+            Err(error) if error.is_inconclusive && !cluster.has_fast_link => {
+                report.add(Check::Incomplete, format_args!("broker {id}: {}", error.message()));
+            }
             Err(error) => {
                 let is_wrong = reaches_none || is_local(address) && !is_local(&cluster.address);
                 let check =
@@ -139,10 +144,7 @@ fn disk(report: &mut Report, broker: i32, dir: &DescribeLogDirsResult) {
 
 /// Reports a missing controller, voters that have stopped fetching, and too few voters.
 pub(super) fn quorum(report: &mut Report, cluster: &ClusterState) {
-    // A controller that lists its reassignments is active, even if the cluster hides its quorum.
-    if let (Err(error), Err(_)) = (&cluster.quorum, &cluster.moves)
-        && error.is_retriable()
-    {
+    if let Some(error) = cluster.missing_controller() {
         report.skip("metadata quorum", QUORUM_CHECKS, "no controller responds");
         return report.add(Check::NoController, error.message());
     }
@@ -156,9 +158,7 @@ pub(super) fn quorum(report: &mut Report, cluster: &ClusterState) {
         .partition(|voter| silence_ms(quorum, voter).is_none_or(|ms| ms > VOTER_SILENCE_MS));
     let running: Vec<_> = running.iter().map(|voter| voter.replica_id).collect();
     report.racks.add_voters(&running, voters.len());
-    if !down.is_empty() && running.len() <= voters.len() / 2 + 1 {
-        report.lacks_spare.insert("the quorum needs every running voter");
-    }
+    report.evidence.add_voters(running.len(), voters.len());
     for voter in down {
         report.add(
             Check::VoterDown,

@@ -2,6 +2,8 @@
 //! the command beyond the timeout. That includes name lookups, which cannot be interrupted.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
@@ -16,6 +18,9 @@ use crate::{Common, connection, files};
 
 /// A longer response of an admin port is an error.
 const BODY_BYTES_MAX: u64 = 64 << 20;
+/// A link is fast if a connection and its login take at most this fraction of the timeout. Only
+/// then does a missing response say something about the broker.
+const FAST_LINK_DIVISOR: u32 = 3;
 
 /// The options that `doctor` and `bundle` share.
 #[derive(Debug, Args)]
@@ -48,13 +53,23 @@ pub(crate) struct Pending<T> {
     result: Receiver<Result<T, CliError>>,
     deadline: Instant,
     on_timeout: CliError,
+    /// Whether the query was connected over a fast link.
+    has_fast_link: Arc<AtomicBool>,
 }
 
 impl<T> Pending<T> {
     pub(crate) fn wait(self) -> Result<T, CliError> {
-        self.result
-            .recv_timeout(self.deadline.saturating_duration_since(Instant::now()))
-            .unwrap_or(Err(self.on_timeout))
+        self.wait_with_link().0
+    }
+
+    /// Also returns whether the query was connected over a fast link.
+    pub(super) fn wait_with_link(mut self) -> (Result<T, CliError>, bool) {
+        let result =
+            self.result.recv_timeout(self.deadline.saturating_duration_since(Instant::now()));
+        let has_fast_link = self.has_fast_link.load(Ordering::Relaxed);
+
+        self.on_timeout.is_inconclusive = !has_fast_link;
+        (result.unwrap_or(Err(self.on_timeout)), has_fast_link)
     }
 }
 
@@ -92,6 +107,7 @@ impl Probe {
             result,
             deadline: Instant::now() + self.timeout,
             on_timeout: CliError::unreachable(message),
+            has_fast_link: Arc::default(),
         }
     }
 
@@ -103,7 +119,16 @@ impl Probe {
     ) -> Pending<T> {
         let target = address.to_owned();
         let security = self.security.clone();
-        self.spawn(address, move || query(&mut Cluster::connect_to(target, security)?))
+        let fast_until = Instant::now() + self.timeout / FAST_LINK_DIVISOR;
+        let has_fast_link = Arc::new(AtomicBool::new(false));
+
+        let is_fast = Arc::clone(&has_fast_link);
+        let pending = self.spawn(address, move || {
+            let mut cluster = Cluster::connect_to(target, security)?;
+            is_fast.store(Instant::now() <= fast_until, Ordering::Relaxed);
+            query(&mut cluster)
+        });
+        Pending { has_fast_link, ..pending }
     }
 
     /// Starts to read a route of an admin port.

@@ -1,14 +1,14 @@
 //! The findings of `millrace doctor`, as text and as JSON.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use millrace_checks::disks::DiskLimit;
 use millrace_checks::racks::Racks;
+use millrace_checks::survival::Evidence;
 use millrace_checks::{AnyCheck, Check, Severity};
 use serde_json::{Value, json};
 
-use super::failover::Survival;
 use super::snapshot::Outcome;
 use crate::error::CliError;
 use crate::output::{self, Output};
@@ -35,14 +35,16 @@ pub(crate) struct Report {
     pub(super) racks: Racks,
     /// The topics that each disk limits under retention by disk.
     pub(super) disk_limits: BTreeMap<DiskLimit, Vec<String>>,
-    /// The reasons why no node can be spared that have no check of their own.
-    pub(super) lacks_spare: BTreeSet<&'static str>,
+    /// What decides whether the cluster would survive the loss of a node.
+    pub(super) evidence: Evidence,
 }
 
 impl Report {
     /// Records that `subject` has a problem. Errors precede warnings, and causes their effects.
     pub(super) fn add(&mut self, check: impl Into<AnyCheck>, subject: impl Display) {
         let check = check.into();
+        self.evidence.add_failure(check);
+
         if let Some((_, subjects)) = self.findings.iter_mut().find(|(other, _)| *other == check) {
             subjects.push(subject.to_string());
         } else {
@@ -72,12 +74,6 @@ impl Report {
                 reason: reason.to_owned(),
             }),
         }
-    }
-
-    /// Whether a check could not be made for some subject.
-    pub(super) fn has_skipped(&self, check: impl Into<AnyCheck>) -> bool {
-        let name = check.into().name();
-        self.unchecked.iter().any(|unchecked| unchecked.checks.contains(&name))
     }
 
     /// Returns the result of a query, or reports that it is missing and which checks depend on it.
@@ -136,7 +132,7 @@ impl Report {
         let is_strict = false;
         json!({
             "healthy": self.failed(is_strict).is_empty(),
-            "survives_node_loss": Survival::of(self).known(),
+            "survives_node_loss": self.evidence.verdict().known(),
             "cluster_id": self.cluster_id,
             "brokers": self.brokers,
             "partitions": self.partitions,
@@ -193,7 +189,7 @@ impl Report {
         let errors = self.failed(is_strict).len();
         let warnings = self.findings.len() - errors;
         if let Some(id) = &self.cluster_id {
-            lines.push(Survival::of(self).to_string());
+            lines.push(self.evidence.verdict().to_string());
             lines.push(format!(
                 "cluster {id}  brokers {brokers}  partitions {partitions}  errors {errors}  warnings {warnings}"
             ));

@@ -49,6 +49,8 @@ pub(crate) struct Seed {
 pub(crate) struct ClusterState {
     /// The bootstrap address that returned the metadata.
     pub address: String,
+    /// Whether that address responded quickly while the brokers were queried.
+    pub has_fast_link: bool,
     pub id: Option<String>,
     pub partitions: Partitions,
     /// The brokers that are advertised to clients.
@@ -171,12 +173,15 @@ impl ClusterState {
             }
         });
 
+        let brokers = finish(brokers.collect());
+        let (registered, has_fast_link) = registered.wait_with_link();
         Self {
             address: address.to_owned(),
+            has_fast_link,
             id: metadata.cluster_id.clone(),
-            brokers: finish(brokers.collect()),
+            brokers,
             partitions: flatten(metadata.topics.clone()),
-            registered: registered.wait(),
+            registered,
             quorum: quorum.wait(),
             moves: moves.wait(),
             settings: settings.wait(),
@@ -189,6 +194,14 @@ impl ClusterState {
         self.brokers.keys().zip(self.brokers.keys().skip(1)).any(|(a, b)| !is_same_node(*a, *b))
     }
 
+    /// Returns the failure that shows that there is no active controller, if there is one.
+    pub(super) fn missing_controller(&self) -> Option<&CliError> {
+        // A controller that lists its reassignments is active, even if the cluster hides its quorum.
+        let (Err(error), Err(of_moves)) = (&self.quorum, &self.moves) else { return None };
+        let is_conclusive = !error.is_inconclusive && !of_moves.is_inconclusive;
+        (error.is_retriable() && is_conclusive).then_some(error)
+    }
+
     /// Whether the broker's advertised address leads to this cluster.
     pub(crate) fn reaches(&self, broker: &Broker) -> bool {
         broker.identity.as_ref().is_ok_and(|identity| identity.cluster_id == self.id)
@@ -199,6 +212,10 @@ impl ClusterState {
 impl ClusterState {
     /// Returns a healthy cluster without topics, whose brokers have the ids from 1 to `count`.
     pub(super) fn with_brokers(count: i32) -> Self {
+        let figure = millrace_net::messages::api_versions::BalancerFigure {
+            name: millrace_checks::failover::PARTITIONS_FIGURE.to_owned(),
+            value: 0,
+        };
         let broker = |node_id| Broker {
             address: String::new(),
             rack: None,
@@ -208,12 +225,17 @@ impl ClusterState {
             commits: Ok(Vec::new()),
             log_starts: Ok(LogStarts::new()),
             health: Ok(None),
-            failover: Ok(Some(NodeReport { node_id, ..NodeReport::default() })),
+            failover: Ok(Some(NodeReport {
+                node_id,
+                balancer: vec![figure.clone()],
+                ..NodeReport::default()
+            })),
             defaults: Ok(Vec::new()),
         };
 
         Self {
             address: String::new(),
+            has_fast_link: true,
             id: None,
             partitions: Partitions::new(),
             brokers: (1..=count).map(|id| (id, broker(id))).collect(),

@@ -20,7 +20,6 @@ use crate::offsets::{EARLIEST, LATEST, offsets};
 use crate::output::{self, objects, table};
 use crate::selector::{SELECTOR, Selector, indexes};
 use crate::{Common, files, now_ms};
-use millrace_text::parse_timestamp;
 use millrace_text::units::Unit;
 
 const EXAMPLES: &str = "\
@@ -447,9 +446,9 @@ fn scaled(number: &str, factor: i64, may_have_fraction: bool) -> Option<i64> {
 }
 
 fn datetime_ms(text: &str) -> Result<i64, String> {
-    parse_timestamp(text).ok_or_else(|| {
+    crate::time::parse(text).ok_or_else(|| {
         format!(
-            "'{text}' is not a time such as 2026-01-31T12:00:00.000 or 2026-01-31T12:00:00+02:00"
+            "'{text}' is not a time such as 2026-01-31T12:00:00.000Z or 2026-01-31T12:00:00+02:00"
         )
     })
 }

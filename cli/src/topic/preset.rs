@@ -11,6 +11,8 @@ pub(super) const LOGS_MERGE_MS: u32 = 100;
 pub(super) enum Preset {
     /// Merge the small batches of log shippers, and compress them with zstd.
     Logs,
+    /// Compress closed segments with zstd, which saves disk space and delays no acknowledgement.
+    CompressedLogs,
 }
 
 impl Preset {
@@ -18,8 +20,9 @@ impl Preset {
     pub(super) fn apply(self, configs: &mut Vec<(String, String)>) {
         let settings = match self {
             Self::Logs => {
-                [(COMPRESSION_TYPE, "zstd".to_owned()), (MERGE_MS, LOGS_MERGE_MS.to_string())]
+                vec![(COMPRESSION_TYPE, "zstd".to_owned()), (MERGE_MS, LOGS_MERGE_MS.to_string())]
             }
+            Self::CompressedLogs => vec![("millrace.segment.compression", "zstd".to_owned())],
         };
         for (name, value) in settings {
             if configs.iter().all(|(given, _)| given != name) {

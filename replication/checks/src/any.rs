@@ -12,7 +12,7 @@ pub enum AnyCheck {
     Shared(Check),
     /// A further check that a node makes itself.
     Node(NodeCheck),
-    /// A check that only `doctor` runs.
+    /// A check of what a failover or a restart would need.
     Failover(FailoverCheck),
 }
 
@@ -41,9 +41,15 @@ impl AnyCheck {
         Check::ALL.iter().copied().map(Self::Shared).chain(of_nodes)
     }
 
+    /// Returns the check of any catalog that has this name.
+    pub fn named(name: &str) -> Option<Self> {
+        let shared = Self::shared().find(|check| check.name() == name);
+        shared.or_else(|| FailoverCheck::named(name).map(Self::Failover))
+    }
+
     /// Returns the check of a node's finding. That of a newer node counts as [`Check::Incomplete`].
     pub fn of_finding(name: &str) -> Self {
-        Self::shared().find(|check| check.name() == name).unwrap_or(Self::Shared(Check::Incomplete))
+        Self::named(name).unwrap_or(Self::Shared(Check::Incomplete))
     }
 
     /// Returns the name, which scripts match and nodes send to each other.

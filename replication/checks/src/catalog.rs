@@ -117,8 +117,8 @@ checks! {
          also be recovering its logs after a crash; its log says which.";
     BrokerDown "broker-down" Error Cluster,
         "A broker is down, stalled or cut off from the other nodes.",
-        "Start it, or read its log. If it is gone for good, run `millrace cluster drain ID \
-         --execute` and `millrace cluster leave ID`.";
+        "Start it, or read its log. If it is gone for good, first start a new node. Then run \
+         `millrace cluster drain ID --execute` and `millrace cluster leave ID`.";
     BrokerUnreachable "broker-unreachable" Error Cluster,
         "A broker does not respond at its advertised address.",
         "If it is down or hangs, restart it. If it runs, set --advertise (advertised.listeners) \
@@ -242,8 +242,10 @@ checks! {
          without sending them.",
         "Add the missing ACL, create the topic, or correct its name in the client.";
     LoginsFailing "logins-failing" Warning Node,
-        "Clients have repeatedly failed to log in, and a producer drops its records after a timeout.",
-        "Correct the named client's credentials and mechanism, or create its user.";
+        "Clients have repeatedly failed to log in or to complete a TLS handshake, and a producer \
+         drops its records after a timeout.",
+        "Correct the named client's credentials and mechanism, or create its user. After a failed \
+         handshake, correct its trust store, certificate or security.protocol, and restart it.";
     GroupOvertaken "group-overtaken" Warning Cluster,
         "Records were deleted before a group had read them.",
         "Start or speed up its consumers, or raise the topic's retention.ms or retention.bytes. \

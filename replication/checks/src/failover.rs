@@ -1,10 +1,14 @@
-//! The checks for problems that stay hidden until a node fails or restarts. Only `doctor` runs them.
+//! The checks for problems that stay hidden until a node fails or restarts.
 
 use crate::catalog::{Scope, Severity, checks};
 
 /// An ApiVersions request with this `client_software_name` makes a node try new connections and
 /// read its files. The response has a report with the findings. Other brokers send no report.
 pub const REQUEST_NAME: &str = "millrace-failover-check";
+
+/// The report's figure with the number of partitions in the cluster. A node that omits it neither
+/// compares its settings with those of other nodes nor tests their authorization.
+pub const PARTITIONS_FIGURE: &str = "cluster_partitions";
 
 checks! {
     /// A problem that has no effect until a node fails or restarts.
@@ -14,8 +18,8 @@ checks! {
     NewConnectionFails "new-connection-fails" Error Node,
         "A node cannot open a new connection to another, which it needs when a leader or the \
          controller changes.",
-        "Correct the certificate, trust store, password, address or firewall before you stop any \
-         node.";
+        "Correct the certificate, trust store, password, ACL, address, firewall or MTU before you \
+         stop any node.";
     RestartWouldFail "restart-would-fail" Warning Node,
         "With the files now on its disk, a node could not start or could not rejoin the cluster.",
         "Correct its configuration, key store or trust store before it restarts.";
@@ -29,4 +33,18 @@ checks! {
         "min.insync.replicas is 1 by default, so acks=all may be acknowledged with a single copy.",
         "Give the topics three replicas, and run `millrace config set --broker all \
          min.insync.replicas=2`.";
+    SettingsDiffer "settings-differ" Warning Node,
+        "Brokers differ in a setting, so a new leader could refuse or delete what the present one \
+         accepts.",
+        "Give the setting one value on every node, in a rolling restart or with `millrace config \
+         set --broker all`.";
+    InternalTopicNoSpare "internal-topic-no-spare" Warning Node,
+        "An internal topic would be created without a spare replica, so the loss of a node would \
+         stop groups or transactions.",
+        "Raise the named replication factor above the minimum ISR on every node, and restart them \
+         one at a time.";
+    DefaultNoSpareReplica "default-no-spare-replica" Warning Node,
+        "New topics need all their replicas for min.insync.replicas by default.",
+        "Set default.replication.factor above min.insync.replicas on every node, and restart them \
+         one at a time.";
 }

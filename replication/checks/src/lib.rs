@@ -10,11 +10,13 @@ mod catalog;
 pub mod disks;
 pub mod failover;
 pub mod forecast;
+pub mod logins;
 pub mod node;
 pub mod racks;
 pub mod rules;
 pub mod savings;
 pub mod storage;
+pub mod survival;
 
 pub use any::AnyCheck;
 pub use catalog::{Check, Scope, Severity};

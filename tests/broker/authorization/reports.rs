@@ -74,3 +74,32 @@ fn a_report_needs_a_login_and_the_permission_for_its_kind() {
     assert!(!request(&mut user, ReportKind::Details).1.settings.is_empty());
     assert_eq!(request(&mut user, ReportKind::Figures).1.log_dirs.len(), 1);
 }
+
+#[test]
+fn the_reports_of_users_and_of_common_settings_need_a_login_and_their_permissions() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
+    let mut admin = open(broker.address, "admin");
+    let mut user = open(broker.address, "some");
+
+    for (name, operation) in [
+        ("millrace-logins", Operation::Describe),
+        ("millrace-peer-check", Operation::ClusterAction),
+    ] {
+        let request = ApiVersionsRequest {
+            client_software_name: name.to_owned(),
+            client_software_version: "1".to_owned(),
+            ..Default::default()
+        };
+        for connection in [&mut broker.connect(), &mut user] {
+            assert_eq!(
+                connection.request(&request, 3).unwrap().error_code,
+                CLUSTER_DENIED,
+                "{name}"
+            );
+        }
+
+        allow(&mut admin, operation, ResourceKind::Cluster, CLUSTER_NAME);
+        assert!(!user.request(&request, 3).unwrap().report.settings.is_empty(), "{name}");
+    }
+}

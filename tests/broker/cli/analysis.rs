@@ -58,6 +58,12 @@ pub(super) fn change<'a>(analysis: &'a Value, name: &str) -> &'a Value {
 }
 
 #[test]
+fn the_compressed_logs_preset_compresses_segments_without_merging() {
+    let created = CliBroker::start().query("topic create a --preset compressed-logs");
+    assert_eq!(created["configs"], json!({ "millrace.segment.compression": "zstd" }));
+}
+
+#[test]
 fn the_logs_preset_prints_its_settings_and_config_overrides_them() {
     let broker = CliBroker::start();
     let printed = broker.ok(&["topic", "create", "a", "--preset=logs"], b"");

@@ -9,8 +9,9 @@ use super::broker::{CliBroker, text};
 use crate::support::{MILLRACE, start_closing_server};
 
 /// These commands run a broker, are interactive, or print a file for another program.
-const WITHOUT_JSON: [&str; 10] = [
+const WITHOUT_JSON: [&str; 11] = [
     "serve",
+    "dev",
     "cluster join",
     "cluster recover",
     "certs make",

@@ -61,6 +61,21 @@ fn doctor_follows_a_cluster_that_loses_its_nodes() {
 }
 
 #[test]
+fn commands_that_cannot_reach_the_replication_factor_change_nothing() {
+    let [first, _second, mut third] = CliBroker::cluster(&[]);
+    first.query("topic create t --replication-factor 3");
+    first.fails("cluster balance --replicas 4 --execute", 1, "cannot get 4 replicas");
+
+    third.end("KILL");
+    await_findings(&first, &["broker-down"]);
+    first.fails("cluster drain 3 --execute", 1, "start a new node first");
+    assert_eq!(first.query("topic describe t")[0]["replication_factor"], 3);
+
+    let plan = first.query("cluster drain 3 --allow-fewer-replicas");
+    assert_eq!(plan[0]["new replicas"].as_array().unwrap().len(), 2);
+}
+
+#[test]
 fn doctor_says_what_each_rack_would_stop_and_names_a_node_without_one() {
     let first = CliBroker::start_with(&["--shards=1", "--set=broker.rack=a"]);
     let join = ["--shards=1", "--join", &first.listen];

@@ -207,3 +207,20 @@ fn invalid_json_records_are_rejected_and_the_others_are_stored() {
     assert_eq!(broker.ok(&["consume", "t", "--from", "-1h"], b""), "new\n");
     assert_eq!(broker.ok(&["consume", "t", "--until", "-1h"], b""), "old\n");
 }
+
+#[test]
+fn a_time_without_a_zone_is_utc_and_causes_a_warning() {
+    let broker = CliBroker::start();
+    let record = br#"{"value": "noon", "timestamp": 1769860800000}"#;
+    broker.query("topic create t --config retention.ms=-1");
+    broker.ok(&["produce", "t", "--input-format=json"], record);
+
+    for (time, has_zone) in [("2026-01-31T12:00", false), ("2026-01-31 14:00:00+02:00", true)] {
+        let output = broker.run(&["consume", "t", "--time-from", time], b"");
+        assert_eq!(text(&output.stdout), "noon\n");
+        assert_eq!(
+            text(&output.stderr).matches("has no time zone").count(),
+            usize::from(!has_zone)
+        );
+    }
+}

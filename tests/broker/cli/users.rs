@@ -54,6 +54,43 @@ fn doctor_names_a_client_that_repeatedly_fails_to_log_in() {
 }
 
 #[test]
+fn commands_about_a_user_name_the_other_passwords_that_still_work() {
+    let broker = start_with_sasl();
+    let user = |line: &str| {
+        let mut arguments = vec![
+            "user",
+            "--property=security.protocol=SASL_PLAINTEXT",
+            "--property=sasl.mechanism=PLAIN",
+            "--property=sasl.username=admin",
+            "--property=sasl.password=change me",
+        ];
+        arguments.splice(1..1, line.split(' '));
+        let output = broker.run(&arguments, b"");
+        (output.status.code().unwrap(), text(&[output.stdout, output.stderr].concat()).to_owned())
+    };
+    let plain =
+        "can still log in with its PLAIN password at listener SASL_PLAINTEXT of the nodes [1]";
+
+    for (line, expected_status, part) in [
+        ("delete admin", 1, plain),
+        ("create admin", 0, plain),
+        (
+            "create admin --mechanism=SCRAM-SHA-256",
+            0,
+            "still log in with its SCRAM-SHA-512 password",
+        ),
+        ("list", 0, "PLAIN"),
+        ("delete admin", 1, "its SCRAM credentials were deleted"),
+        ("delete nobody", 1, "RESOURCE_NOT_FOUND"),
+    ] {
+        let (status, printed) = user(line);
+        assert!(status == expected_status && printed.contains(part), "{line}: {status}: {printed}");
+        assert!(!printed.contains("deleted:") && !printed.contains("change me"), "{printed}");
+    }
+    assert!(!user("list").1.contains("SCRAM"));
+}
+
+#[test]
 fn a_new_user_can_do_only_what_its_acls_allow() {
     let broker = start_with_sasl();
     let file = broker.data.path().join("admin.properties");

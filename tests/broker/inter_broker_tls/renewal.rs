@@ -122,6 +122,26 @@ fn a_setting_is_refused_if_the_nodes_would_reject_its_store_and_doctor_finds_a_p
 }
 
 #[test]
+fn doctor_names_a_host_whose_handshakes_keep_failing() {
+    let root = directory();
+    let dir = root.path();
+    let cluster = Cluster::of([config(dir, "node", &["--shards=1"])]);
+    let node = cluster.node(1);
+
+    for _ in 0..5 {
+        let line = format!(
+            "topic list -b {} --property ssl.truststore.location=next/ca.pem",
+            node.address
+        );
+        assert!(run(dir, &line).unwrap_err().contains("TLS handshake"));
+    }
+
+    let expected =
+        ["[logins-failing]", "failed TLS handshakes (5) from 127.0.0.1 at listener SASL_SSL"];
+    await_report(dir, node, &expected, &[]);
+}
+
+#[test]
 fn doctor_names_the_files_with_which_a_restart_would_fail() {
     let root = directory();
     let dir = root.path();

@@ -14,7 +14,7 @@ use std::process::Command;
 use nix::sched::{CloneFlags, setns, unshare};
 use tappers::Tun;
 
-pub(crate) use self::router::Link;
+pub(crate) use self::router::{Link, PacketFilter};
 use self::router::{MTU, Router};
 use super::process::launched_by;
 use super::{run, sandbox};
@@ -49,6 +49,11 @@ impl Network {
     /// Changes the link in one direction.
     pub(crate) fn set_link(&self, from: &Host, to: &Host, link: Link) {
         self.router.set_link(from.ip, to.ip, link);
+    }
+
+    /// Drops some of the packets in one direction.
+    pub(crate) fn set_filter(&self, from: &Host, to: &Host, filter: PacketFilter) {
+        self.router.set_filter(from.ip, to.ip, filter);
     }
 
     /// Gives each host a name for each prefix, such as `node1` for `node`. No other name resolves,

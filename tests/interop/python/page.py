@@ -111,7 +111,8 @@ def commit(it: Cluster, group: str, topic: str) -> None:
 
 
 def tour(it: Cluster, browser: Browser) -> None:
-    browser.shows("3 of 3", "controller", "B/s)", "Local time", "app-logs", "indexer", "billing")
+    browser.shows("3 of 3", "controller", "B/s)", "Local time (UTC", "app-logs", "indexer", "billing")
+    browser.shows("Survives a node loss\nyes")
     it.wait("the chart has a line", lambda: browser.value("document.querySelector('path').outerHTML").count("L") > 10)
     browser.picture("overview")
     it.topic(it.nodes[:1], name="audit")
@@ -121,11 +122,12 @@ def tour(it: Cluster, browser: Browser) -> None:
         ("Groups", "Coordinator"),
         (ODD_NAME, f"Group {ODD_NAME}", "audit-0\t1\t9"),
         ("audit-0", "Partition 0 of audit", "leader\tin sync\t0\t10\t10"),
-        ("audit", "Topic audit", "High watermark", ODD_NAME),
+        ("audit", "Topic audit", "High watermark", ODD_NAME, "1 d (86400000)"),
         ("1", "Log directories", it.nodes[0].data, "orders-2"),
         ("Topics", "Replication"),
         ("Groups", "Coordinator"),
         ("indexer", "Assignment", "rdkafka", "app-logs: 0, 1, 2"),
+        ("Checks", "no (single-replica)"),
         ("Checks", "single-replica\tfailed", "disk-stalled\tpassed", "hanging-transaction\tnot checked"),
         ("single-replica", "--replication-factor", "audit-0"),
         ("Settings", "broker.rack\tr2\tstartup\t2", "1, 2, 3"),
@@ -141,6 +143,8 @@ def tour(it: Cluster, browser: Browser) -> None:
     browser.resize(400)
     browser.shows(ODD_NAME)
     it.checks.equal("the width on a phone", browser.value("document.documentElement.scrollWidth"), 400)
+    chart = "document.querySelector('#view svg').parentNode"
+    it.checks.equal("the chart's hidden width", browser.value(f"{chart}.scrollWidth - {chart}.clientWidth"), 0)
     browser.picture("phone")
     browser.resize(1280)
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_checks::racks::Racks;
 use millrace_checks::rules::{self, EXPIRY_DAYS, FREE_PERCENT, PartitionState};
+use millrace_checks::survival::Evidence;
 use millrace_checks::{AnyCheck, Check};
 use millrace_net::messages::api_versions::{CommitReport, NodeReport};
 use millrace_replication::BrokerId;
@@ -36,10 +37,12 @@ pub(super) struct Problem {
     pub partitions: Affected,
 }
 
-/// Returns the problems. Errors precede warnings, and causes their effects.
-pub(super) fn find(snapshot: &Snapshot) -> Vec<Problem> {
-    let mut finder = Finder { snapshot, problems: Vec::new() };
+/// Returns the problems, and the evidence for the verdict on failover. Errors precede warnings, and
+/// causes their effects.
+pub(super) fn find(snapshot: &Snapshot) -> (Vec<Problem>, Evidence) {
+    let mut finder = Finder { snapshot, problems: Vec::new(), evidence: Evidence::default() };
     finder.check_quorum();
+    finder.check_failover();
     finder.check_partitions();
     finder.check_groups();
     finder.check_overtaken_groups();
@@ -61,17 +64,19 @@ pub(super) fn find(snapshot: &Snapshot) -> Vec<Problem> {
             Err(Missing::Unreported(reason)) => {
                 let message = format!("The figures and groups of node {id} are missing: {reason}.");
                 finder.add(Check::Incomplete, Some(id), message, finder.replicas_of(id));
+                finder.evidence.mark_incomplete();
             }
         }
     }
 
     finder.problems.sort_by_key(|problem| (problem.check.severity(), problem.check));
-    finder.problems
+    (finder.problems, finder.evidence)
 }
 
 struct Finder<'a> {
     snapshot: &'a Snapshot,
     problems: Vec<Problem>,
+    evidence: Evidence,
 }
 
 impl Finder<'_> {
@@ -84,6 +89,11 @@ impl Finder<'_> {
         partitions: Affected,
     ) {
         let check = check.into();
+        // The page may also lack figures on which the verdict does not depend.
+        if check != Check::Incomplete.into() {
+            self.evidence.add_failure(check);
+        }
+
         let similar =
             self.problems.iter().filter(|other| other.check == check && other.node == node);
         let id = match node {
@@ -103,11 +113,39 @@ impl Finder<'_> {
         self.snapshot.view.image.brokers().filter(|broker| !broker.fenced).count() > 1
     }
 
+    /// Adds what the brokers have found in their failover checks.
+    fn check_failover(&mut self) {
+        self.evidence.add_brokers(self.has_several_nodes());
+        let round = self.snapshot.failover.as_deref();
+        if !round.is_some_and(|round| round.is_complete) {
+            self.evidence.mark_incomplete();
+        }
+
+        for (&id, findings) in round.iter().flat_map(|round| &round.findings) {
+            for finding in findings {
+                let check = AnyCheck::of_finding(&finding.check);
+                if check == Check::Incomplete.into() {
+                    self.evidence.mark_incomplete();
+                }
+                let message = format!("{} Node {id}: {}.", check.problem(), finding.summary);
+                self.add(check, Some(id), message, Affected::new());
+            }
+        }
+    }
+
     fn check_quorum(&mut self) {
         const OUTDATED: &str =
             "Failed leaders cannot be replaced, and the metadata shown here may be outdated.";
         let view = &self.snapshot.view;
         let voters = view.voters.len();
+        self.evidence.add_voters(view.voters_reachable.unwrap_or(voters), voters);
+
+        // The list is empty under a controller without a quorum, and on a broker of a static quorum.
+        if voters == 0 && !self.snapshot.setup.manages_own_quorum() {
+            self.evidence.mark_incomplete();
+        } else if rules::has_few_voters(voters, self.has_several_nodes()) {
+            self.evidence.add_failure(Check::FewVoters.into());
+        }
 
         let (check, message) = match view.voters_reachable {
             Some(reached) if reached <= voters / 2 => (
@@ -163,6 +201,7 @@ impl Finder<'_> {
 
             for partition in topic.partitions() {
                 let state = self.state(partition, min_isr);
+                self.evidence.add_partition(state);
                 let is_single_rack =
                     racks.len() > 1 && rules::is_single_rack(established(partition).map(rack));
                 let needs_rack = by_rack.add_partition(state, &partition.isr.iter().map(|id| id.0));

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use millrace_checks::storage::TopicStorage;
+use millrace_checks::survival::Evidence;
 use millrace_net::messages::api_versions::{CommitReport, GroupLagReport, NodeReport};
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Partition, Topic};
 
+use super::failover::Round;
 use super::problems::{self, Problem};
 use crate::admin::lag::Remote;
 use crate::admin::peers::{Missing, Peers, Reports, replica};
@@ -27,7 +29,9 @@ pub(super) struct Snapshot {
     pub topics: Vec<(Arc<Topic>, Figures)>,
     /// The replicas of each node.
     pub nodes: BTreeMap<BrokerId, Figures>,
-    problems: OnceLock<Vec<Problem>>,
+    /// The results of the failover checks, unless there are no recent ones.
+    pub failover: Option<Arc<Round>>,
+    problems: OnceLock<(Vec<Problem>, Evidence)>,
     details: OnceLock<Reports>,
     detail_peers: Arc<Peers>,
 }
@@ -100,6 +104,7 @@ impl Snapshot {
         view: Arc<ClusterView>,
         peers: &Arc<Peers>,
         detail_peers: &Arc<Peers>,
+        failover: Option<Arc<Round>>,
     ) -> Self {
         let own_id = BrokerId(setup.node_id);
         let image = Arc::clone(&view.image);
@@ -122,6 +127,7 @@ impl Snapshot {
             reports,
             topics: Vec::new(),
             nodes: BTreeMap::new(),
+            failover,
             problems: OnceLock::new(),
             details: OnceLock::new(),
             detail_peers: Arc::clone(detail_peers),
@@ -141,7 +147,12 @@ impl Snapshot {
     }
 
     pub(super) fn problems(&self) -> &[Problem] {
-        self.problems.get_or_init(|| problems::find(self))
+        &self.problems.get_or_init(|| problems::find(self)).0
+    }
+
+    /// Returns what decides whether the cluster would survive the loss of a node.
+    pub(super) fn evidence(&self) -> &Evidence {
+        &self.problems.get_or_init(|| problems::find(self)).1
     }
 
     /// Returns every node's report of details. They are requested when a list first needs them.

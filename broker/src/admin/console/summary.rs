@@ -1,5 +1,6 @@
 //! Renders `/cluster`: the nodes, the controller, the totals, and the problems that need attention.
 
+use millrace_checks::failover::FailoverCheck;
 use millrace_checks::{AnyCheck, Check, Scope, Severity};
 use millrace_replication::BrokerId;
 use serde_json::{Value, json};
@@ -41,6 +42,7 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         listed.map(|problem| problem.message.as_str()).collect()
     };
     let nodes = snapshot.reports.iter().map(|(id, outcome)| node(snapshot, *id, outcome));
+    let verdict = snapshot.evidence().verdict();
 
     let mut object = json!({
         "cluster_id": &*snapshot.view.id,
@@ -52,6 +54,8 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         "critical": messages(is_critical),
         "warnings": messages(|check| is_among(WARNINGS, check)),
         "problems": snapshot.problems().iter().map(problem).collect::<Value>(),
+        "survives_node_loss": verdict.known(),
+        "verdict": verdict.to_string(),
         "nodes": nodes.collect::<Value>(),
         "topics": snapshot.topics.len(),
     });
@@ -132,8 +136,10 @@ pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
     // An older node's report has no id, and lacks some checks.
     let current = received(&snapshot.reports).filter(|(_, report)| report.node_id >= 0);
     let is_complete = current.count() == snapshot.reports.len();
+    let has_failover_results = snapshot.failover.as_ref().is_some_and(|round| round.is_complete);
 
     let result = |check: AnyCheck| {
+        let lacks_round = matches!(check, AnyCheck::Failover(_)) && !has_failover_results;
         let needs_reports = check.scope() == Scope::Node || is_among(FROM_REPORTS, check);
         let needs_voters = matches!(check, AnyCheck::Shared(Check::VoterDown | Check::FewVoters))
             && snapshot.reports.len() > 1;
@@ -143,14 +149,15 @@ pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
             "failed"
         } else if check.scope() == Scope::Client || lacks_voters {
             "not checked"
-        } else if needs_reports && !is_complete {
+        } else if needs_reports && !is_complete || lacks_round {
             "partly checked"
         } else {
             "passed"
         }
     };
 
-    let mut rows: Vec<_> = AnyCheck::shared().map(|check| (check, result(check))).collect();
+    let all = AnyCheck::shared().chain(FailoverCheck::ALL.iter().copied().map(AnyCheck::from));
+    let mut rows: Vec<_> = all.map(|check| (check, result(check))).collect();
     rows.sort_by_key(|(_, result)| *result != "failed");
     query.page(rows.into_iter(), &[], |(check, result)| {
         json!({

@@ -61,6 +61,9 @@ function figures(columns, load) {
 function overview() {
   const count = (value, style) => value ? link('partitions', {}, number(value), style) : '0';
   const part = (some, all) => styled(some < all && 'warning', `${some} of ${all}`);
+  const survival = ({ survives_node_loss: survives, verdict }) => html('a',
+    { href: '#checks', title: verdict, class: survives === null ? 'soft' : survives ? 'good' : 'warning' },
+    survives === null ? 'unknown' : survives ? 'yes' : 'no');
   const unhealthy = unhealthyList(5);
   const whileUnhealthy = html('div', { hidden: '', update: cluster => {
     whileUnhealthy.hidden = cluster.offline + cluster.under_replicated === 0;
@@ -70,6 +73,7 @@ function overview() {
     ['Nodes up', part(cluster.nodes.filter(it => ['up', 'no report'].includes(it.state)).length, cluster.nodes.length)],
     ['Controller', cluster.controller === null ? styled('fault', 'none') : link('node', { node: cluster.controller }, 'Node ' + cluster.controller)],
     ['Voters reachable', known(some => part(some, cluster.voters))(cluster.voters_reachable)],
+    ['Survives a node loss', survival(cluster)],
     ['Partitions', number(cluster.partitions)],
     ['Under-replicated', count(cluster.under_replicated, 'warning')],
     ['Offline', count(cluster.offline, 'fault')],

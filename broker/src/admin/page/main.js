@@ -43,7 +43,7 @@ async function poll() {
     await updateView();
     byId('view').className = '';
   } catch (error) {
-    const age = latestTime ? ` The figures below are from ${clock(latestTime)}.` : '';
+    const age = latestTime ? ` The figures below are from ${clock(latestTime)}${zone(latestTime)}.` : '';
     showProblems([{ severity: 'error', message: `The node that serves this page did not respond (${error.message}). Try another node.${age}` }]);
     byId('view').className = 'stale';
   }

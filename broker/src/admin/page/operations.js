@@ -16,12 +16,26 @@ const memberList = group => list('Members', 'members', { group, limit: 20 }, [
   textColumn('Assignment', row => row.assignment.map(assigned)),
 ], 'No node reports a member.');
 
+const SETTING_UNITS = { ms: 1e-3, seconds: 1, minutes: 60, hours: 3600 };
+
+// Returns a duration or a size in a larger unit, or nothing if the setting is small or has no unit.
+function readable({ name, value }) {
+  const unit = name.split('.').pop(), amount = /^\d+$/.test(value) ? Number(value) : 0;
+  if (unit !== 'bytes' && !Object.hasOwn(SETTING_UNITS, unit)) return false;
+  if (amount > Number.MAX_SAFE_INTEGER) return 'no limit';
+  if (unit === 'bytes') return amount >= 1000 && bytes(amount);
+  return amount >= (unit === 'ms' ? 1000 : 60) && duration(amount * SETTING_UNITS[unit]);
+}
+
+// The exact value follows, because the readable one is rounded.
+const settingValue = row => styled('name', readable(row) ? [readable(row), styled('soft', ` (${row.value})`)] : row.value ?? UNKNOWN);
+
 const settingList = (filter, ...more) => list('Settings', 'settings', filter, [
-  words('Name', 'name'), words('Value', 'value'), textColumn('Set by', row => styled(row.source === 'default' && 'soft', row.source)), ...more,
+  words('Name', 'name'), textColumn('Value', settingValue), textColumn('Set by', row => styled(row.source === 'default' && 'soft', row.source)), ...more,
 ], 'There are none.', 'Filter by name');
 
 const eventList = filter => list('Recent events', 'events', filter, [
-  textColumn('Local time', row => new Date(row.timestamp).toLocaleString('sv')),
+  textColumn('Local time', row => new Date(row.timestamp).toLocaleString('sv') + zone(row.timestamp)),
   textColumn('Node', row => nodeLink(row.node)),
   textColumn('Level', row => badge(LEVEL_STYLES[row.level] ?? 'soft', row.level)),
   textColumn('Logger', row => row.target.replace('millrace.', '')),
@@ -76,7 +90,7 @@ const OPERATION_VIEWS = {
   events: () => ['', eventList({}), styled('soft', 'Each node keeps its last 500 log lines in memory, until it restarts.')],
   settings: () => ['', settingList({}, textColumn('Nodes', row => styled('name', row.nodes.join(', ')))),
     styled('soft', 'Settings that have been set come first. Secrets never leave their node.')],
-  checks: () => ['', list('Checks', 'checks', { limit: 100 }, [
+  checks: () => ['', card('Failover', cluster => cluster.verdict), list('Checks', 'checks', { limit: 100 }, [
     textColumn('Check', row => row.result === 'failed' ? link('problem', { id: row.check }, row.check) : row.check),
     textColumn('Result', row => badge({ passed: 'good', failed: SEVERITY_STYLES[row.severity] }[row.result] ?? 'soft', row.result)),
     textColumn('Problem', row => row.result === 'failed' ? styled('name', row.problem) : ''),

@@ -18,6 +18,12 @@ const duration = known(seconds => {
   return `${decimal(seconds / size, 1)} ${unit}`;
 });
 const clock = time => new Date(time).toLocaleTimeString('en-GB');
+// Commands read a time without a zone as UTC, so every local time names its offset.
+function zone(time) {
+  const minutes = -new Date(time).getTimezoneOffset();
+  const digits = value => String(Math.floor(value)).padStart(2, '0');
+  return `${minutes < 0 ? '-' : '+'}${digits(Math.abs(minutes) / 60)}:${digits(Math.abs(minutes) % 60)}`;
+}
 
 async function get(path, query = {}) {
   // A URL that is relative to the document would inherit a password, which `fetch` rejects.
@@ -148,7 +154,7 @@ function plot(points, width) {
   const label = (attributes, text) => svg('text', { 'text-anchor': 'middle', ...attributes }, text);
   const parts = [
     label({ transform: `translate(12 ${(top + bottom) / 2}) rotate(-90)` }, `Throughput (${UNITS[unit]}/s)`),
-    label({ x: (left + right) / 2, y: height - 4 }, 'Local time'),
+    label({ x: (left + right) / 2, y: height - 4 }, `Local time (UTC${zone(now)})`),
   ];
   for (let value = 0; value <= steps * step; value += step) {
     parts.push(svg('line', { x1: left, x2: right, y1: y(value), y2: y(value) }),
@@ -164,8 +170,19 @@ function plot(points, width) {
       `${index && it.time - all[index - 1].time < 3 * POLL_MS ? 'L' : 'M'}${x(it.time)} ${y(it[side])}h0`);
     parts.push(svg('path', { class: side, d: moves.join('') }));
   }
-  return svg('svg', { width, height, role: 'img', 'aria-label': 'Bytes in and out per second over time' }, parts);
+  return svg('svg', { width, height, viewBox: `0 0 ${width} ${height}`, role: 'img', 'aria-label': 'Bytes in and out per second over time' }, parts);
 }
 
-const chart = (title, points) => card(title, (data, body) => plot(points(data), body.clientWidth),
-  styled('in', '— In from producers'), styled('out', '- - Out to consumers'));
+function chart(title, points) {
+  let shown = [];
+  const render = (data, body) => {
+    shown = points(data);
+    return plot(shown, body.clientWidth);
+  };
+  const section = card(title, render, styled('in', '— In from producers'), styled('out', '- - Out to consumers'));
+
+  // A chart that was drawn for a greater width would hide its newest part.
+  const body = section.querySelector('.body');
+  new ResizeObserver(() => body.firstChild && body.clientWidth && patch(body, plot(shown, body.clientWidth))).observe(body);
+  return section;
+}

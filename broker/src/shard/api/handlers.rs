@@ -40,6 +40,7 @@ pub(crate) mod groups;
 pub(crate) mod list_offsets;
 pub(crate) mod list_transactions;
 pub(crate) mod log_dirs;
+mod login_report;
 pub(crate) mod metadata;
 mod mirror;
 pub(crate) mod node_report;

@@ -277,6 +277,15 @@ impl Context {
         self.failed_logins.add(self.now.mono, failure);
     }
 
+    /// Counts a failed TLS handshake. The client has sent no id yet, so its address names the series.
+    #[cold]
+    pub(crate) fn report_failed_handshake(&mut self, host: IpAddr, cause: &str) {
+        let address = host.to_canonical().to_string();
+        let sender = Some((address.as_str(), host));
+        let failure = Rejection { topic: "", sender, error: ErrorCode::NetworkException, cause };
+        self.failed_handshakes.add(self.now.mono, failure);
+    }
+
     /// Publishes the recent rejections. It is called once in each checkpoint interval.
     pub(crate) fn publish_rejections(&mut self) {
         let now = self.now.mono;
@@ -287,6 +296,7 @@ impl Context {
         self.refused_topics.confirm_missing(now, &self.image);
         self.refused_topics.publish(now, &self.counters.refused_topics);
         self.failed_logins.publish(now, &self.counters.failed_logins);
+        self.failed_handshakes.publish(now, &self.counters.failed_handshakes);
     }
 }
 

@@ -146,7 +146,11 @@ impl Network {
     fn report_tls_failure(&mut self, cx: &mut Context, key: Key, reason: &str) {
         let Some(client) = self.clients.get(key) else { return };
         cx.counters.handshakes_failed.add(1);
-        let listener = &cx.setup.listeners[usize::from(client.listener)].name;
+        let index = usize::from(client.listener);
+        let cause = format!("at listener {}: {reason}", cx.setup.listeners[index].name);
+        cx.report_failed_handshake(client.peer.ip(), &cause);
+
+        let listener = &cx.setup.listeners[index].name;
         if let Some(omitted) = self.audit.admit(cx.now.mono, AuditKind::Refusal) {
             warn!(
                 target: target::SECURITY,

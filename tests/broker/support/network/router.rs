@@ -35,8 +35,33 @@ impl Link {
     }
 }
 
+/// A fault that drops only some of the packets on a path.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PacketFilter {
+    /// A firewall drops the first packet of each connection.
+    NewConnections,
+    /// The path silently drops packets above this size.
+    LargerThan(usize),
+}
+
+impl PacketFilter {
+    fn drops(self, packet: &[u8]) -> bool {
+        const TCP: u8 = 6;
+        const SYN: u8 = 0x02;
+        const ACK: u8 = 0x10;
+        match self {
+            Self::NewConnections => {
+                let header_bytes = usize::from(packet[0] & 0x0f) * 4;
+                packet[9] == TCP && packet[header_bytes + 13] & (SYN | ACK) == SYN
+            }
+            Self::LargerThan(bytes) => packet.len() > bytes,
+        }
+    }
+}
+
 struct Route {
     link: Link,
+    filter: Option<PacketFilter>,
     busy_until: Instant,
     /// The packets in flight, with their times of arrival.
     packets: VecDeque<(Instant, Vec<u8>)>,
@@ -46,6 +71,10 @@ impl Route {
     fn send(&mut self, packet: &[u8]) {
         let now = Instant::now();
         if self.link.bytes_per_second == 0 || self.busy_until > now + QUEUE_TIME_MAX {
+            return;
+        }
+
+        if self.filter.is_some_and(|filter| filter.drops(packet)) {
             return;
         }
 
@@ -69,7 +98,8 @@ impl Router {
         }
 
         let pairs = devices.keys().flat_map(|from| devices.keys().map(|to| (*from, *to)));
-        let route = || Route { link, busy_until: Instant::now(), packets: VecDeque::new() };
+        let route =
+            || Route { link, filter: None, busy_until: Instant::now(), packets: VecDeque::new() };
         let routes = Arc::new(Mutex::new(pairs.map(|pair| (pair, route())).collect()));
 
         let shared = Arc::downgrade(&routes);
@@ -79,6 +109,10 @@ impl Router {
 
     pub(super) fn set_link(&self, from: Ipv4Addr, to: Ipv4Addr, link: Link) {
         self.0.lock().unwrap().get_mut(&(from, to)).unwrap().link = link;
+    }
+
+    pub(super) fn set_filter(&self, from: Ipv4Addr, to: Ipv4Addr, filter: PacketFilter) {
+        self.0.lock().unwrap().get_mut(&(from, to)).unwrap().filter = Some(filter);
     }
 }
 

@@ -23,6 +23,7 @@ use millrace_replication::controller::{
 };
 use millrace_replication::image::Overrides;
 use millrace_replication::{BrokerId, ConfigResource, ResourceType};
+use millrace_sasl::Mechanism;
 use tracing::info;
 
 use crate::config::cordon::{self, CORDONED};
@@ -31,7 +32,7 @@ use crate::config::resources::{
     check_group_value,
 };
 use crate::config::tables::{broker_key, topic_key};
-use crate::config::{ListenerSecurity, View, base_name, connections};
+use crate::config::{ListenerSecurity, PeerLogin, View, base_name, connections};
 use crate::logging::{LogLevel, LogLevels, target};
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Outcome, failure, mode};
@@ -462,11 +463,29 @@ impl Handler<'_> {
     }
 
     /// Rejects an invalid SASL change, which would otherwise silently leave the old settings
-    /// active.
+    /// active, and one that would lock the nodes out of each other.
     fn check_logins(&self, view: &View<'_>) -> Result<(), Outcome> {
-        for listener in &self.cx.setup.listeners {
-            ListenerSecurity::resolve(view, &listener.name, listener.security.protocol)
+        let setup = &self.cx.setup;
+        for listener in &setup.listeners {
+            let name = &listener.name;
+            let after = ListenerSecurity::resolve(view, name, listener.security.protocol)
                 .map_err(|reason| invalid_request(&reason.to_string()))?;
+
+            let is_used = self.cx.has_peers
+                && (*name == setup.inter_broker || name == setup.quorum_listener());
+            let login = setup.peer_config(name).and_then(|config| config.login.as_ref());
+            let Some(login) = login.filter(|_| is_used) else { continue };
+
+            let current = self.cx.view();
+            let before = ListenerSecurity::resolve(&current, name, listener.security.protocol);
+            if before.is_ok_and(|before| accepts(&before, login)) && !accepts(&after, login) {
+                return Err(invalid_request(&format!(
+                    "listener {name} would refuse the nodes, which log in as {} with {} and the \
+                     password that they read at startup; move them to a new user instead",
+                    login.user,
+                    login.mechanism.name()
+                )));
+            }
         }
         Ok(())
     }
@@ -523,6 +542,15 @@ impl Handler<'_> {
         };
         Err(invalid_request(&reason))
     }
+}
+
+/// Whether a listener's settings accept a login. They do not decide about a SCRAM password.
+fn accepts(security: &ListenerSecurity, login: &PeerLogin) -> bool {
+    security.sasl.as_ref().is_some_and(|sasl| {
+        let has_password = sasl.users.get(&login.user) == Some(&login.password);
+        sasl.mechanisms.contains(&login.mechanism)
+            && (login.mechanism != Mechanism::Plain || has_password)
+    })
 }
 
 /// Requires a TLS change to target one listener of one broker, as each has its own certificate.

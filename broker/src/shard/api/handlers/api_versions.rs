@@ -4,7 +4,7 @@
 //! a misrouted client would read or write the wrong data, so a mismatch returns
 //! REBOOTSTRAP_REQUIRED. Source: KIP-1242.
 
-use millrace_checks::failover;
+use millrace_checks::{failover, logins};
 use millrace_io::ShardId;
 use millrace_net::api_versions::{advertised, list};
 use millrace_net::messages::api_versions::{
@@ -20,6 +20,7 @@ use crate::shard::api::table::{self, HANDLED, Handled};
 use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::{ReplyTo, Request};
 use crate::shard::upkeep::SpaceMessage;
+use crate::shared::failover::PEER_REQUEST_NAME;
 
 /// The first version that has the name and the version of the client's software.
 const SOFTWARE_FROM: i16 = 3;
@@ -81,6 +82,14 @@ impl Handler<'_> {
         }
         if name == failover::REQUEST_NAME {
             self.report_failover(&request.to);
+            return Ok(());
+        }
+        if name == PEER_REQUEST_NAME {
+            self.report_to_peer(&request.to, body.padding);
+            return Ok(());
+        }
+        if name == logins::REQUEST_NAME {
+            self.report_logins(&request.to);
             return Ok(());
         }
 

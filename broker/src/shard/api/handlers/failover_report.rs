@@ -1,16 +1,19 @@
-//! Responds to the ApiVersions request with which `doctor` starts this node's failover checks.
+//! Responds to the ApiVersions requests of the failover checks: that which starts this node's checks,
+//! and that which the checks of another node send.
 
 use std::sync::Arc;
 
 use millrace_authorizer::Operation;
+use millrace_checks::failover::PARTITIONS_FIGURE;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
-use millrace_net::messages::api_versions::{ApiVersionsResponse, NodeReport};
+use millrace_net::messages::api_versions::{ApiVersionsResponse, BalancerFigure, NodeReport};
 
+use crate::config::common;
 use crate::shard::api::Handler;
 use crate::shard::api::requests::Pending;
-use crate::shard::network::ReplyTo;
-use crate::shared::failover::{self, FailoverJob};
+use crate::shard::network::{Need, ReplyTo};
+use crate::shared::failover::{self, FailoverJob, PeerIdentity};
 
 /// The thread of the checks cannot wake a shard, so its result is polled at this interval.
 const POLL_MS: u64 = 20;
@@ -20,10 +23,10 @@ const TIMEOUT_MS: u64 = 10_000;
 impl Handler<'_> {
     /// Starts the checks. Their findings show paths and addresses, as a broker's settings do.
     pub(super) fn report_failover(&mut self, to: &ReplyTo) {
-        let is_allowed = self.network.has_logged_in(to.client)
-            && !self.network.is_locked_out(self.cx, to.client)
-            && self.network.may_cluster(to.client, Operation::DescribeConfigs);
-        if !is_allowed {
+        if !self.may_request_report(
+            to,
+            Need::Either(Operation::ClusterAction, Operation::DescribeConfigs),
+        ) {
             return self.refuse_report(to, ErrorCode::ClusterAuthorizationFailed);
         }
 
@@ -31,6 +34,24 @@ impl Handler<'_> {
             Some(job) => self.await_failover(to, job),
             None => self.refuse_report(to, ErrorCode::ThrottlingQuotaExceeded),
         }
+    }
+
+    /// Sends another node the settings that both need in common, and repeats its padding. A refusal
+    /// shows that node that it could not replicate from this one.
+    pub(super) fn report_to_peer(&mut self, to: &ReplyTo, padding: String) {
+        if !self.may_request_report(to, Need::Cluster(Operation::ClusterAction)) {
+            return self.refuse_report(to, ErrorCode::ClusterAuthorizationFailed);
+        }
+
+        let view = self.cx.view();
+        let mut settings = common::values(&self.cx.setup, &view);
+        settings.extend(PeerIdentity::of_node(&self.cx.setup).flat_map(PeerIdentity::into_entries));
+        if self.network.has_node_identity(self.cx, to.client) {
+            settings.extend(common::digests(&self.cx.setup, &view, &self.cx.cluster_id));
+        }
+
+        let report = NodeReport { settings, ..self.empty_report() };
+        self.reply(to, &ApiVersionsResponse { report, padding, ..Default::default() });
     }
 
     fn await_failover(&mut self, to: &ReplyTo, job: Arc<FailoverJob>) {
@@ -47,11 +68,12 @@ impl Handler<'_> {
 
         let now = self.cx.now.mono;
         if let Some(findings) = job.findings.get() {
+            let partitions = job.image.topics().map(|topic| topic.partition_count() as i64).sum();
+            let figure = BalancerFigure { name: PARTITIONS_FIGURE.to_owned(), value: partitions };
             let report = NodeReport {
-                release: env!("CARGO_PKG_VERSION").to_owned(),
-                node_id: self.cx.setup.node_id,
                 findings: findings.clone(),
-                ..NodeReport::default()
+                balancer: vec![figure],
+                ..self.empty_report()
             };
             let response = ApiVersionsResponse { report, ..Default::default() };
             self.reply(&to.parked_until(now), &response);

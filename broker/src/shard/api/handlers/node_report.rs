@@ -6,13 +6,13 @@ use std::sync::Arc;
 use millrace_authorizer::Operation;
 use millrace_io::{Completion, Computed, Op, Token, Work};
 use millrace_net::ErrorCode;
-use millrace_net::messages::api_versions::ApiVersionsResponse;
+use millrace_net::messages::api_versions::{ApiVersionsResponse, NodeReport};
 use millrace_wire::Writer;
 
 use crate::metrics::report::ReportKind;
 use crate::shard::api::Handler;
 use crate::shard::context::{MessageBatch, TokenOwner};
-use crate::shard::network::{NetworkMessage, ReplyTo};
+use crate::shard::network::{Need, NetworkMessage, ReplyTo};
 
 /// The most reports that a shard has built at a time.
 const REPORTS_MAX: usize = 32;
@@ -40,7 +40,11 @@ impl Handler<'_> {
                 ReportKind::Health => may(Operation::Describe),
                 // These show paths, limits and addresses, as a broker's settings do.
                 ReportKind::Host | ReportKind::Usage => may(Operation::DescribeConfigs),
-                ReportKind::Figures => is_node_listener && may(Operation::ClusterAction),
+                // While a cluster changes its inter-broker listener, nodes also use another one.
+                ReportKind::Figures => {
+                    is_node_listener && may(Operation::ClusterAction)
+                        || self.network.has_node_identity(self.cx, to.client)
+                }
                 // Details include the audit log, and without ACLs every user has ClusterAction.
                 ReportKind::Details => self.network.has_node_identity(self.cx, to.client),
             };
@@ -83,6 +87,22 @@ impl Handler<'_> {
         match result.ok().and_then(Computed::take::<Vec<u8>>) {
             Some(body) => self.network.reply_with(self.cx, &to, |writer, _| writer.raw(&body)),
             None => self.refuse_report(&to, ErrorCode::UnknownServerError),
+        }
+    }
+
+    /// Whether the client has logged in and has this permission.
+    pub(super) fn may_request_report(&self, to: &ReplyTo, need: Need) -> bool {
+        self.network.has_logged_in(to.client)
+            && !self.network.is_locked_out(self.cx, to.client)
+            && self.network.is_granted(to.client, need)
+    }
+
+    /// Returns a report that only identifies this node.
+    pub(super) fn empty_report(&self) -> NodeReport {
+        NodeReport {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            node_id: self.cx.setup.node_id,
+            ..NodeReport::default()
         }
     }
 

@@ -1,0 +1,55 @@
+//! `millrace dev`, and the addresses of a broker without settings.
+
+use std::io::{BufRead as _, BufReader};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use super::broker::{run, spawn, text};
+use crate::support::{Link, MILLRACE, Network, Process, wait_until};
+
+#[test]
+fn a_development_broker_says_how_to_connect_and_leaves_no_data() {
+    let mut broker =
+        Process { child: spawn(&["dev", "--listen=127.0.0.1:0", "--admin=127.0.0.1:0"]) };
+    let mut lines = BufReader::new(broker.child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let address = lines.next().unwrap().rsplit('=').next().unwrap().to_owned();
+    let directory = lines.nth(1).unwrap().rsplit(' ').next().unwrap().to_owned();
+
+    assert!(run(&["produce", "t", "-b", &address], b"line\n").status.success());
+    assert_eq!(text(&run(&["consume", "t", "--group=g", "-b", &address], b"").stdout), "line\n");
+    let delay = "group.initial.rebalance.delay.ms";
+    let described =
+        run(&["config", "describe", "--broker=1", delay, "--json", "-b", &address], b"");
+    assert_eq!(
+        serde_json::from_slice::<serde_json::Value>(&described.stdout).unwrap()[0]["value"],
+        "0"
+    );
+    assert!(Path::new(&directory).join("meta.properties").exists());
+
+    broker.signal("INT");
+    assert!(broker.wait().success());
+    assert!(!Path::new(&directory).exists());
+}
+
+#[test]
+fn only_the_built_in_listener_also_has_the_ipv6_loopback_address() {
+    // The test has its own loopback interface, so the default port is free.
+    let Some(_network) = Network::create(0, Link::with_delay(Duration::ZERO)) else { return };
+    let has_ipv6 = TcpListener::bind("[::1]:0").is_ok();
+
+    for (arguments, expected) in [(&[][..], has_ipv6), (&["--listen=127.0.0.1:9092"], false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new(MILLRACE);
+        command.env_clear().current_dir(dir.path()).args(arguments).stderr(Stdio::null());
+        let _broker = Process::spawn(&mut command);
+        wait_until("the broker serves", || run(&["topic", "list"], b"").status.success());
+
+        assert_eq!(TcpStream::connect("[::1]:9092").is_ok(), expected);
+        if expected {
+            let listed = run(&["cluster", "--json", "-b", "[::1]:9092"], b"");
+            assert_eq!(text(&listed.stdout).matches("127.0.0.1:9092").count(), 1, "{listed:?}");
+        }
+    }
+}

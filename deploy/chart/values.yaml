@@ -16,6 +16,13 @@ drained: []
 # Omits the pod that checks the settings and completes the drains before an upgrade, and the one that checks a rollback
 # to this revision.
 skipUpgradeCheck: false
+# Refuses a rolling update unless the cluster survives the loss of any one node. Turn it off for an image that lacks
+# `millrace health failover`.
+failoverCheck:
+  enabled: true
+  waitSeconds: 60
+  # The checks of `millrace doctor` to disregard. A rolling update gives all nodes the same settings.
+  ignore: [settings-differ]
 
 restore:
   # Stops all nodes, and runs `millrace tier restore` on the volume of pod 0, which must be empty.

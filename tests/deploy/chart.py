@@ -80,7 +80,8 @@ def cluster() -> None:
     step("rolling upgrade to a new chart version and io_uring, with new pod addresses")
     run("helm", KUBECONFIG, "package", CHART, "--version=9.0.0+1", "--app-version=9", "--destination", WORK)
     profile = {"seccompProfile": {"type": "Localhost", "localhostProfile": "docs/seccomp.json"}}
-    release.upgrade(f"{WORK}/millrace-9.0.0+1.tgz", podSecurityContext=profile)
+    packaged = f"{WORK}/millrace-9.0.0+1.tgz"
+    release.upgrade(packaged, podSecurityContext=profile)
     release.wait()
     assert all("driver: io_uring" in release.pod(it).log.read_text() for it in range(3))
     load.advances()
@@ -88,6 +89,9 @@ def cluster() -> None:
 
     step("pod 0 loses its volume with an unreplicated partition, and can neither find the others nor be found")
     release.millrace("topic create unreplicated --partitions 3 --replication-factor 1")
+    refused("pre-upgrade", release.upgrade, packaged, failoverCheck={"waitSeconds": 10})
+    assert "no (single-replica)" in release.check_log()
+    release.upgrade(packaged, failoverCheck={"ignore": ["single-replica"]})
     release.millrace("topic create backlog --config leader.replication.throttled.replicas=*")
     release.millrace("produce backlog --compression none", f"{0:9999}\n" * 3000)
     release.millrace("config set --broker all leader.replication.throttled.rate=1")

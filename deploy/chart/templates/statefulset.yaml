@@ -7,6 +7,11 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   {{- include "millrace.metadata" . | nindent 2 }}
+  {{- if (.Values.failoverCheck).enabled }}
+  annotations:
+    # This shows the next upgrade that the running nodes serve /failover.
+    millrace/failover-check: "true"
+  {{- end }}
 spec:
   replicas: {{ if (.Values.restore).enabled }}0{{ else }}{{ .Values.replicas }}{{ end }}
   serviceName: {{ $name }}-headless

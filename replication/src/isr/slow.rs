@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | It is distant | Its own average delay |
 //! | All nodes are slow | The longest recent delay of the other followers |
-//! | The host is busy | The longest recent delay of the leader's own ticks |
+//! | The host is busy | The longest recent delay of the leader's own ticks, and the average delay that all followers share |
 //! | There is much to copy | The most bytes that the leader has recently received in one tick |
 //! | It has just started | It must have been in sync for [`SETTLED_TICKS`] ticks with writes |
 
@@ -25,12 +25,15 @@ const SETTLED_TICKS: u32 = 40;
 const OWN_FACTOR: u64 = 8;
 /// It may take this many times the delay of another follower, or of the leader's ticks.
 const OTHERS_FACTOR: u64 = 3;
+/// It may take this many times the average delay of the fastest follower. On a host where every
+/// round waits for a CPU or a disk, a single process sometimes waits 20 times as long.
+const COMMON_FACTOR: u64 = 40;
 /// The rate at which a follower is expected to copy a burst.
-const BURST_BYTES_PER_MS: u64 = 10_000;
+const BURST_BYTES_PER_MS: u64 = 5_000;
 /// Each sample has one over this weight in a follower's average delay.
 const AVERAGE_WEIGHT: u64 = 32;
 /// A maximum is remembered for one to two of these periods, in ms.
-const PERIOD_MS: u64 = 5_000;
+const PERIOD_MS: u64 = 30_000;
 
 /// Whether `broker` may leave an ISR early. All other replicas must be in that ISR, and must be at
 /// least two and at least `min_isr`.
@@ -230,8 +233,13 @@ impl Detector {
         let others_ms = others.map(|(_, history)| history.longest_ms.get());
         let others_ms = others_ms.fold(self.own_delay_ms.get(), u64::max);
         let own_ms = self.followers[&follower].average_us / 1_000;
+        let settled = self.followers.values().filter(|history| history.settled_ticks > 0);
+        let common_us = settled.map(|history| history.average_us).min().unwrap_or(0);
 
-        let explained_ms = delay_ms_min.max(OWN_FACTOR * own_ms).max(OTHERS_FACTOR * others_ms);
+        let explained_ms = delay_ms_min
+            .max(OWN_FACTOR * own_ms)
+            .max(OTHERS_FACTOR * others_ms)
+            .max(COMMON_FACTOR * common_us / 1_000);
         explained_ms + self.burst_bytes.get() / BURST_BYTES_PER_MS
     }
 }

@@ -90,6 +90,12 @@ fn followers_that_are_slow_together_are_not_late() {
 }
 
 #[test]
+fn follower_on_a_host_that_delays_every_round_may_pause_for_longer() {
+    assert_eq!(first_late(|now| delays([20, 20 + stop(now, 10_000, 800)])), None);
+    assert!(first_late(|now| delays([20, 20 + stop(now, 10_000, 1_500)])).is_some());
+}
+
+#[test]
 fn leader_that_was_paused_blames_no_follower() {
     let moment = |now| Moment {
         own_delay_ms: if now == 10_000 { 600 } else { 0 },

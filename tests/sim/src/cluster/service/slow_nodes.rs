@@ -78,8 +78,11 @@ pub fn play_with(
     report: Option<&mut dyn FnMut(&str)>,
 ) -> Outcome {
     let situation = SITUATIONS[usize::try_from(seed % SEEDS_PER_ROUND).expect("it is an index")];
-    let control =
-        if seed / SEEDS_PER_ROUND % 2 == 0 { Control::Joined } else { Control::Configured };
+    let control = if (seed / SEEDS_PER_ROUND).is_multiple_of(2) {
+        Control::Joined
+    } else {
+        Control::Configured
+    };
     let terms = Parameters {
         control,
         is_synced: false,
@@ -217,8 +220,9 @@ impl Play {
 
     fn play_large_batches(&mut self) -> Checked {
         self.expects_full_isrs = true;
+        let value = vec![0; 30_000];
         for index in 0..load::PARTITIONS {
-            self.run.write(Target::Leader(TOPIC, index), TOPIC, index, batch(0, &[0; 30_000]))?;
+            self.run.write(Target::Leader(TOPIC, index), TOPIC, index, batch(0, &value))?;
             self.write_for(PERIOD_NS)?;
         }
         Ok(())

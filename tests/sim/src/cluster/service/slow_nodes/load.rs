@@ -52,7 +52,7 @@ impl Writer {
         self.receive(cluster)?;
 
         let is_stale = |(node, link): &mut (usize, Link)| {
-            Some(*node) != leader || link.has_ended(&mut cluster.nodes[*node].world)
+            Some(*node) != leader || link.has_ended(&cluster.nodes[*node].world)
         };
         if let Some((node, link)) = self.connection.take_if(is_stale) {
             cluster.nodes[node].world.client_close(link.client());

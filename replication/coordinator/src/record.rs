@@ -147,15 +147,19 @@ impl<'a> OffsetKeyRef<'a> {
     }
 }
 
+/// Room for the fields of an offset's key or value other than its strings, so that no buffer grows.
+const OFFSET_FIXED_BYTES: usize = 48;
+
 pub(super) fn encode_offset_key(key: &OffsetKey) -> Writer {
-    let mut writer = Writer::new();
+    let mut writer =
+        Writer::over(Vec::with_capacity(OFFSET_FIXED_BYTES + key.group.len() + key.topic.len()));
     writer.i16(OffsetKey::TYPE);
     key.encode(&mut writer, KEY_VERSION);
     writer
 }
 
 pub(super) fn encode_offset_value(value: &OffsetValue) -> Writer {
-    let mut writer = Writer::new();
+    let mut writer = Writer::over(Vec::with_capacity(OFFSET_FIXED_BYTES + value.metadata.len()));
     let version = if value.expire_timestamp == NEVER {
         OFFSET_VALUE_VERSION
     } else {

@@ -123,7 +123,9 @@ struct History {
     settled_ticks: u32,
     /// The longest delay that has ended in this tick.
     completed_ms: Option<u64>,
-    /// The longest delay that continues in this tick, on a partition where it alone is missing.
+    /// The longest delay that continues in this tick.
+    waiting_ms: u64,
+    /// The same, of the partitions in which it alone is missing.
     alone_ms: u64,
 }
 
@@ -183,6 +185,7 @@ impl Detector {
             }
 
             history.completed_ms = history.completed_ms.max(follower.advance_probe(end));
+            history.waiting_ms = history.waiting_ms.max(follower.probe.waited_ms);
             longest = longest.max((follower.probe.waited_ms, *id));
             shortest_ms = shortest_ms.min(follower.probe.waited_ms);
         }
@@ -213,17 +216,23 @@ impl Detector {
 
         let mut late = Vec::new();
         for (id, history) in &self.followers {
-            let is_known = history.settled_ticks == SETTLED_TICKS || slow.contains(id);
-            if history.alone_ms > 0
-                && is_known
-                && history.alone_ms > self.limit_ms(*id, delay_ms_min)
-            {
-                let usual_ms = history.average_us / 1_000;
-                late.push(Late { follower: *id, delay_ms: history.alone_ms, usual_ms });
+            // A slow follower has not recovered just because no other is there to compare it with.
+            let delay_ms = if slow.contains(id) {
+                history.waiting_ms
+            } else if history.settled_ticks == SETTLED_TICKS {
+                history.alone_ms
+            } else {
+                0
+            };
+            if delay_ms > delay_ms_min && delay_ms > self.limit_ms(*id, delay_ms_min) {
+                late.push(Late { follower: *id, delay_ms, usual_ms: history.average_us / 1_000 });
             }
         }
 
-        self.followers.values_mut().for_each(|history| history.alone_ms = 0);
+        for history in self.followers.values_mut() {
+            history.waiting_ms = 0;
+            history.alone_ms = 0;
+        }
         late
     }
 

@@ -17,12 +17,20 @@ struct Moment {
 
 /// Returns the first time within 20 s at which a follower is late, and that follower.
 fn first_late(moment_at: impl Fn(u64) -> Moment) -> Option<(u64, i32)> {
-    let ids = [1, 2, 3].map(BrokerId).to_vec();
+    first_late_among(&[1, 2, 3], &[], moment_at)
+}
+
+/// Like [`first_late`], with this ISR and these followers that are already slow.
+fn first_late_among(
+    isr: &[i32],
+    slow: &[BrokerId],
+    moment_at: impl Fn(u64) -> Moment,
+) -> Option<(u64, i32)> {
     let partition = Partition {
         index: 0,
-        replicas: ids.clone(),
+        replicas: [1, 2, 3].map(BrokerId).to_vec(),
         directories: Vec::new(),
-        isr: ids,
+        isr: isr.iter().copied().map(BrokerId).collect(),
         removing_replicas: Vec::new(),
         adding_replicas: Vec::new(),
         eligible_leader_replicas: Vec::new(),
@@ -47,7 +55,7 @@ fn first_late(moment_at: impl Fn(u64) -> Moment) -> Option<(u64, i32)> {
 
         detector.begin_tick(now_ms, moment.own_delay_ms, moment.bytes);
         detector.observe(&mut leading, end, DELAY_MS_MIN);
-        detector.end_tick(&[], DELAY_MS_MIN).first().map(|late| (now_ms, late.follower.0))
+        detector.end_tick(slow, DELAY_MS_MIN).first().map(|late| (now_ms, late.follower.0))
     })
 }
 
@@ -111,4 +119,11 @@ fn follower_has_time_to_copy_a_burst() {
         ..delays([0, stop(now, 10_000, 1_200)])
     };
     assert_eq!(first_late(moment), None);
+}
+
+#[test]
+fn only_follower_in_the_isr_stays_slow_but_does_not_become_slow() {
+    let moment = |now| delays([0, stop(now, 10_000, 600)]);
+    assert_eq!(first_late_among(&[1, 3], &[BrokerId(3)], moment), Some((10_300, 3)));
+    assert_eq!(first_late_among(&[1, 3], &[], moment), None);
 }

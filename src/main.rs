@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod container;
+mod hangup;
 
 use std::error::Error;
 use std::io::{self, Read as _, Write as _};
@@ -101,6 +102,10 @@ fn develop(dev: Dev) -> ExitCode {
     };
 
     logging::init(&loaded.config.logging);
+    if let Some(Err(error)) = broker.flags().data_dir.map(hangup::delete_on_hangup) {
+        warn!(target: target::SERVER, %error, "SIGHUP will not delete the data");
+    }
+
     exit_status(start(loaded, broker.flags(), |ports| broker.announce(ports.listener, ports.admin)))
 }
 

@@ -54,6 +54,13 @@ impl Cluster {
         ))
     }
 
+    /// Returns the user as which this command logs in, if it does so with SCRAM.
+    pub(crate) fn scram_user(&self) -> Option<&str> {
+        let credentials = self.security.credentials.as_ref()?;
+        let is_scram = matches!(credentials.mechanism, millrace_sasl::Mechanism::Scram(_));
+        is_scram.then_some(credentials.user.as_str())
+    }
+
     /// Opens separate connections to the same cluster.
     pub(crate) fn connect_again(&self) -> Result<Self, CliError> {
         // The address that has already responded goes first.

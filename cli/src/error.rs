@@ -230,7 +230,7 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
         ),
         (
             ErrorCode::InvalidReplicationFactor,
-            "omit --replication-factor to use the broker's default",
+            "start more brokers, or give `millrace topic create` a --replication-factor that they can hold",
         ),
         (ErrorCode::NonEmptyGroup, "stop the group's consumers first"),
         (ErrorCode::GroupSubscribedToTopic, "stop the group's consumers of this topic first"),

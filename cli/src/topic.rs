@@ -267,7 +267,7 @@ impl Create {
         if exists {
             let command = format!("millrace topic alter {name} --set {}", pairs.join(" --set "));
             let text =
-                format!("{text}, so the preset was not applied; to apply it, run\n{command}");
+                format!("{text}, so the preset was not applied; to apply it, run: {command}");
             return Ok((value, text));
         }
 

@@ -73,6 +73,9 @@ pub struct Delete {
     /// The user names.
     #[arg(required = true)]
     names: Vec<String>,
+    /// Also delete the user as which this command logs in.
+    #[arg(long)]
+    allow_self: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -251,6 +254,15 @@ impl List {
 impl Delete {
     fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
+        if let Some(own) = cluster.scram_user()
+            && !self.allow_self
+            && self.names.iter().any(|name| name == own)
+        {
+            let message = format!("no user was deleted, because this command logs in as {own}");
+            return Err(CliError::refused(message)
+                .hint("log in as another administrator, or confirm with --allow-self"));
+        }
+
         let logins = Logins::request(&mut cluster);
         if let Some(places) = logins.places(LoginKind::Bearer, "") {
             output::warn(&format!(
@@ -287,7 +299,10 @@ fn delete(client: &mut Client, logins: &Logins, name: &str) -> Result<(), CliErr
     let remaining = logins.remaining(name);
     let mechanisms = match mechanisms_of(client, name) {
         Err(error) if error.code == Some(ErrorCode::ResourceNotFound) => {
-            return Err(remaining.unwrap_or(error));
+            let code = ErrorCode::ResourceNotFound.code();
+            let reason = Some("there is no such user");
+            let unknown = CliError::broker(format_args!("user {name}"), code, reason);
+            return Err(remaining.unwrap_or(unknown));
         }
         result => result?,
     };

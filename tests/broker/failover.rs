@@ -79,8 +79,11 @@ fn the_route_and_the_page_have_the_verdict_of_doctor() {
     wait_until("doctor names the setting", || site.doctor().text.contains("message.max.bytes: '"));
     await_text("/failover", &["HTTP/1.1 503", "no (settings-differ)"]);
     await_text("/cluster", &[r#""survives_node_loss":false"#, "message.max.bytes"]);
-    await_text("/failover?ignore=settings-differ", &["HTTP/1.1 200", "node: yes"]);
-    await_text("/failover?ignore=nothing", &["HTTP/1.1 400"]);
+    await_text(
+        "/failover?ignore=settings-differ",
+        &["HTTP/1.1 200", "node: yes (only `millrace doctor`"],
+    );
+    await_text("/failover?ignore=nothing", &["HTTP/1.1 400", r#"no check named "nothing""#]);
 
     site.inject(&Fault::Firewall { from: 0, to: 2 });
     await_text("/failover?ignore=settings-differ", &["HTTP/1.1 503", "no (new-connection-fails)"]);
@@ -129,6 +132,6 @@ fn a_dynamic_setting_may_change_a_clients_password_but_not_that_of_the_nodes() {
     wait_for_value(
         "the cluster survives",
         || site.doctor(),
-        |report| report.survives == Some(true),
+        |report| report.survives == Some(true) && report.has("credential-overridden"),
     );
 }

@@ -12,6 +12,7 @@ use crate::setup::Setup;
 /// The sources of the entries in a report.
 const VALUE: &str = "value";
 const DIGEST: &str = "digest";
+const ISSUER: &str = "issuer";
 
 const SETTINGS: &[&str] = &[
     "auto.create.topics.enable",
@@ -126,6 +127,20 @@ pub(crate) fn digests(setup: &Setup, view: &View<'_>, cluster_id: &str) -> Vec<S
         source: DIGEST.to_owned(),
     };
     secrets.into_iter().map(digest).collect()
+}
+
+/// Returns the issuer of each listener's certificate. Issuers may differ, unlike the other entries.
+pub(crate) fn issuers(setup: &Setup) -> impl Iterator<Item = SettingReport> {
+    setup.tls_listeners().map(|(name, tls)| SettingReport {
+        name: name.to_owned(),
+        value: Some(tls.certificate().issuer),
+        source: ISSUER.to_owned(),
+    })
+}
+
+/// Returns the issuer that another node has reported for a listener.
+pub(crate) fn issuer_in<'a>(report: &'a [SettingReport], listener: &str) -> Option<&'a str> {
+    report.iter().find(|entry| entry.source == ISSUER && entry.name == listener)?.value.as_deref()
 }
 
 /// Describes each setting that both nodes report with different values. It quotes no digest.

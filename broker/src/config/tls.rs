@@ -295,6 +295,17 @@ impl TlsConfig {
         Rules::parse(&self.rules).unwrap_or_else(|_| Rules::reject_all())
     }
 
+    /// Whether the truststore, of which `file` is the content, has a certificate of this subject.
+    pub(crate) fn trusts_subject(&self, file: Option<&[u8]>, subject: &str) -> bool {
+        let Some(store) = &self.truststore else { return false };
+        let password = self.truststore_password.as_ref().map(Secret::reveal);
+        let trusted = read_trusted(bytes_of(store, file), Passwords { store: password, key: None });
+
+        let mut certificates =
+            trusted.iter().flatten().filter_map(|der| Certificate::read(der).ok());
+        certificates.any(|certificate| certificate.subject == subject)
+    }
+
     /// Builds the acceptor of the listener and the connector to the same listener on other nodes.
     ///
     /// `keystore` and `truststore` are the contents of the stores that are files.

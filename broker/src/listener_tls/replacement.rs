@@ -135,6 +135,45 @@ impl ReplacementRules {
     }
 }
 
+/// What a listener's own trust store shows about the CA of its certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OwnTrust {
+    Accepted,
+    /// The certificate is refused, although a trusted CA has the name of its issuer.
+    SameNamedCa,
+    UnknownCa,
+}
+
+impl OwnTrust {
+    /// Returns `None` if every trust store would refuse the certificate, as after its expiry.
+    pub(crate) fn of(tls: &ListenerTls, now: WallMs) -> Option<Self> {
+        let state = tls.copy_state().ok()?;
+        let context = state.isolated_context(now).ok()?;
+        let certificate = &context.certificate;
+        let host = hosts_of(certificate).next()?;
+        if now < certificate.not_before || now > context.expiry {
+            return None;
+        }
+
+        let mut client = context.connector.session(&host).ok()?;
+        let mut server = context.acceptor.session().ok()?;
+        let mut to_client = Vec::new();
+        let mut to_server = Vec::new();
+        for _ in 0..ROUND_TRIPS {
+            if client.process(&mut to_client, &mut |_| {}, &mut to_server).is_err() {
+                let truststore = state.files.truststore.as_deref();
+                let is_named = state.config.trusts_subject(truststore, &certificate.issuer);
+                return Some(if is_named { Self::SameNamedCa } else { Self::UnknownCa });
+            }
+            // The server's certificate need not be valid as a client's.
+            if server.process(&mut to_server, &mut |_| {}, &mut to_client).is_err() {
+                break;
+            }
+        }
+        Some(Self::Accepted)
+    }
+}
+
 /// Returns a host for each name of a certificate.
 fn hosts_of(certificate: &Certificate) -> impl Iterator<Item = String> {
     let names = certificate.alternative_names.iter();

@@ -1,11 +1,14 @@
 //! Checks what this node would need after a failure: new connections to the other nodes, the same
-//! settings as theirs, and files with which it can restart.
+//! settings as theirs, listeners that clients can use, its directories, and files with which it
+//! can restart.
 //!
 //! The checks block, so they have a thread of their own. Requests that arrive during one round
 //! share the next, so no result is older than its request.
 
 mod admission;
+mod clients;
 mod connections;
+mod directories;
 mod future_topics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +17,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 use std::{io, thread};
 
+use millrace_checks::AnyCheck;
 use millrace_checks::failover::FailoverCheck;
 use millrace_client::Security;
 use millrace_net::messages::api_versions::FindingReport;
@@ -22,6 +26,7 @@ use millrace_uring::sys;
 
 use self::admission::Admission;
 use self::connections::{Access, Attempt, DialError, Dialer, Reached};
+use self::directories::DirectoryProbe;
 use super::keystores::{self, ListenerTlsError};
 use super::token_keys::{self, JwksError};
 use crate::config::{BrokerConfig, PeerConfig, Statics, common, topic_config};
@@ -55,12 +60,14 @@ struct Checker {
     setup: Arc<Setup>,
     read_config: ReadConfig,
     dialer: Dialer,
+    directories: DirectoryProbe,
 }
 
 /// Starts the thread of the checks.
 pub(super) fn start(setup: Arc<Setup>, read_config: ReadConfig) -> io::Result<()> {
     let queue = failover::open().ok_or(io::ErrorKind::AlreadyExists)?;
-    let checker = Checker { dialer: Dialer::new(&setup), setup, read_config };
+    let directories = DirectoryProbe::default();
+    let checker = Checker { dialer: Dialer::new(&setup), directories, setup, read_config };
 
     let thread = thread::Builder::new().name("failover-checks".to_owned());
     thread.spawn(move || checker.serve(&queue)).map(drop)
@@ -81,6 +88,7 @@ impl Checker {
     }
 
     fn check(&self, image: &Image) -> Vec<FindingReport> {
+        let directories = self.directories.start(&self.setup);
         let targets = connections::targets(&self.setup, image);
         let listeners: BTreeSet<_> = targets.iter().map(|target| &*target.listener).collect();
         let mut findings = self.unloaded_stores();
@@ -131,7 +139,11 @@ impl Checker {
 
         if let Ok((config, statics)) = &stored {
             findings.extend(self.refused_after_restart(image, config, statics, &peers));
+            findings.extend(clients::check_stored(&self.setup, image, statics));
         }
+        findings.extend(clients::check_addresses(&self.setup, image));
+        findings.extend(clients::check_issuers(&self.setup, &peers));
+        findings.extend(directories.wait());
         findings.extend(self.check_settings(image, &peers));
         findings
     }
@@ -252,9 +264,9 @@ fn has_loaded_files(tls: &ListenerTls) -> bool {
     StoreFiles::read(&tls.config(), keystores::read).is_ok_and(|files| tls.has_files(&files))
 }
 
-fn finding(check: FailoverCheck, summary: impl ToString) -> FindingReport {
+fn finding(check: impl Into<AnyCheck>, summary: impl ToString) -> FindingReport {
     FindingReport {
-        check: check.name().to_owned(),
+        check: check.into().name().to_owned(),
         summary: summary.to_string(),
         partitions: Vec::new(),
     }

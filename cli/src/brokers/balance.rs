@@ -166,11 +166,13 @@ pub(super) fn drain(
     show(output, &proposal, &measurements)?;
     let lowered =
         proposal.moves.iter().filter(|planned| planned.to.len() < planned.from.replicas.len());
-    let lowered: Vec<_> = lowered.map(|planned| &planned.from.topic).collect();
+    let lowered: Vec<_> = lowered.map(|planned| &planned.from).collect();
+    let of_users = lowered.iter().filter(|before| !is_internal_topic(&before.topic));
+    let replicas_before = of_users.map(|before| before.replicas.len()).max();
 
     // Draining a running broker shrinks a cluster on purpose, and internal topics grow again by themselves.
     let is_down = !hosts.iter().any(|host| host.id == broker && host.is_up);
-    if is_down && !allows_fewer_replicas && lowered.iter().any(|topic| !is_internal_topic(topic)) {
+    if is_down && !allows_fewer_replicas && replicas_before.is_some() {
         let error = CliError::refused(format!(
             "no other broker can replace broker {broker}, so its partitions would lose a replica for good"
         ));
@@ -180,6 +182,12 @@ pub(super) fn drain(
         )?;
     } else if !lowered.is_empty() {
         output.note("this plan lowers the number of replicas, because too few brokers remain")?;
+        if let Some(replicas) = replicas_before {
+            output.note(&format!(
+                "with enough brokers, `millrace cluster balance --replicas {replicas} --execute` \
+                 raises all topics to {replicas} replicas"
+            ))?;
+        }
     }
 
     if execution.execute {

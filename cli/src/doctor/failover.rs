@@ -21,6 +21,8 @@ const NODE_CHECKS: &[FailoverCheck] = &[
     FailoverCheck::SettingsDiffer,
     FailoverCheck::InternalTopicNoSpare,
     FailoverCheck::DefaultNoSpareReplica,
+    FailoverCheck::CertificateIssuerDiffers,
+    FailoverCheck::CredentialOverridden,
 ];
 /// An older node makes only the others.
 const NEWER_CHECKS: &[FailoverCheck] = NODE_CHECKS.split_at(3).1;

@@ -47,4 +47,12 @@ checks! {
         "New topics need all their replicas for min.insync.replicas by default.",
         "Set default.replication.factor above min.insync.replicas on every node, and restart them \
          one at a time.";
+    CertificateIssuerDiffers "certificate-issuer-differs" Warning Node,
+        "A listener for clients has a certificate from an unexpected CA, so clients may refuse it.",
+        "Restore the certificate. If the clients trust its CA, add that to the listener's trust \
+         store.";
+    CredentialOverridden "credential-overridden" Warning Node,
+        "A dynamic setting overrides the PLAIN passwords in a node's configuration.",
+        "Give both the same users and passwords, or remove the dynamic sasl.jaas.config with \
+         `millrace config`.";
 }

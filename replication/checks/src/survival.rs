@@ -21,6 +21,7 @@ const FATAL: &[AnyCheck] = &[
     AnyCheck::Failover(FailoverCheck::NewConnectionFails),
     AnyCheck::Failover(FailoverCheck::SettingsDiffer),
     AnyCheck::Failover(FailoverCheck::InternalTopicNoSpare),
+    AnyCheck::Failover(FailoverCheck::CertificateIssuerDiffers),
 ];
 
 /// The observations from which the verdict follows.

@@ -78,7 +78,7 @@ fn the_logs_preset_prints_its_settings_and_config_overrides_them() {
 
     let printed = broker.ok(&["topic", "create", "b", "--preset=logs", "--if-not-exists"], b"");
     assert!(
-        printed.contains("not applied") && printed.contains("topic alter b --set"),
+        printed.contains("not applied") && printed.contains("run: millrace topic alter b --set"),
         "{printed}"
     );
 }

@@ -34,6 +34,22 @@ fn a_development_broker_says_how_to_connect_and_leaves_no_data() {
 }
 
 #[test]
+fn a_development_broker_leaves_no_data_after_a_hangup() {
+    // The tests themselves may run under `nohup`.
+    let mut command = Command::new("env");
+    command.args(["--default-signal=HUP", MILLRACE, "dev"]);
+    command.args(["--listen=127.0.0.1:0", "--admin=127.0.0.1:0"]).stdout(Stdio::piped());
+    let mut broker = Process { child: command.spawn().unwrap() };
+    let mut lines = BufReader::new(broker.child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let directory = lines.nth(2).unwrap().rsplit(' ').next().unwrap().to_owned();
+    assert!(Path::new(&directory).exists());
+
+    broker.signal("HUP");
+    broker.wait();
+    assert!(!Path::new(&directory).exists());
+}
+
+#[test]
 fn only_the_built_in_listener_also_has_the_ipv6_loopback_address() {
     // The test has its own loopback interface, so the default port is free.
     let Some(_network) = Network::create(0, Link::with_delay(Duration::ZERO)) else { return };

@@ -91,6 +91,30 @@ fn commands_about_a_user_name_the_other_passwords_that_still_work() {
 }
 
 #[test]
+fn a_user_deletes_its_own_login_only_with_a_confirmation() {
+    let broker = start_with_sasl();
+    let user = |mechanism: &str, line: &str| {
+        let mechanism = format!("--property=sasl.mechanism={mechanism}");
+        let mut arguments: Vec<_> = line.split(' ').collect();
+        arguments.extend([
+            "--property=security.protocol=SASL_PLAINTEXT",
+            &mechanism,
+            "--property=sasl.username=admin",
+            "--property=sasl.password=change me",
+        ]);
+        broker.run(&arguments, b"change me\n")
+    };
+    assert!(user("PLAIN", "user create admin --password-file=-").status.success());
+    wait_until("the user logs in", || user("SCRAM-SHA-512", "user list").status.success());
+
+    let refused = user("SCRAM-SHA-512", "user delete admin");
+    assert!(text(&refused.stderr).contains("confirm with --allow-self"), "{refused:?}");
+
+    let confirmed = user("SCRAM-SHA-512", "user delete admin --allow-self");
+    assert!(text(&confirmed.stderr).contains("credentials were deleted"), "{confirmed:?}");
+}
+
+#[test]
 fn a_new_user_can_do_only_what_its_acls_allow() {
     let broker = start_with_sasl();
     let file = broker.data.path().join("admin.properties");

@@ -107,6 +107,7 @@ def restart_or_upgrade_the_nodes(it, book):
         it.checks.true("the node stops cleanly", node.stop())
         node.launch(*nodes)
         book.run(0, node)
+        book.run(1, node)
     return nodes[0]
 
 

@@ -132,8 +132,9 @@ impl FailoverRounds {
 
 /// Responds to `/failover` with the verdict of a new round.
 pub(in crate::admin) fn reply(query: &str, sources: &MetricSources) -> Reply {
-    let Some(ignored) = ignored_checks(query) else {
-        return Reply::bad_request("the only parameter is ignore=CHECK,CHECK\n".to_owned());
+    let ignored = match ignored_checks(query) {
+        Ok(ignored) => ignored,
+        Err(error) => return Reply::bad_request(format!("{error}\n")),
     };
     let Some(setup) = &sources.setup else { return Reply::not_found() };
     if let Some(reason) = health::blocker("/readyz", sources) {
@@ -161,16 +162,31 @@ pub(in crate::admin) fn reply(query: &str, sources: &MetricSources) -> Reply {
     }
     match health::blocker("/insync", sources) {
         Some(reason) => health::not_ready(&reason),
-        None => Reply::text(format!("{verdict}\n")),
+        None => {
+            Reply::text(format!("{verdict} (only `millrace doctor` tests clients' connections)\n"))
+        }
     }
 }
 
-/// Returns the names in `ignore=CHECK,CHECK`, or `None` if the query has anything else.
-fn ignored_checks(query: &str) -> Option<Vec<&str>> {
+/// Why the query of `/failover` is invalid.
+#[derive(Debug, thiserror::Error)]
+enum QueryError {
+    #[error("the only parameter is ignore=CHECK,CHECK")]
+    Parameter,
+    #[error("there is no check named {0:?}")]
+    UnknownCheck(String),
+}
+
+/// Returns the names in `ignore=CHECK,CHECK`.
+fn ignored_checks(query: &str) -> Result<Vec<&str>, QueryError> {
     if query.is_empty() {
-        return Some(Vec::new());
+        return Ok(Vec::new());
     }
 
-    let names = query.strip_prefix("ignore=")?.split(',').filter(|name| !name.is_empty());
-    names.map(|name| AnyCheck::named(name).map(|_| name)).collect()
+    let list = query.strip_prefix("ignore=").ok_or(QueryError::Parameter)?;
+    let names: Vec<_> = list.split(',').filter(|name| !name.is_empty()).collect();
+    match names.iter().find(|name| AnyCheck::named(name).is_none()) {
+        Some(&name) => Err(QueryError::UnknownCheck(name.to_owned())),
+        None => Ok(names),
+    }
 }

@@ -45,6 +45,7 @@ impl Handler<'_> {
 
         let view = self.cx.view();
         let mut settings = common::values(&self.cx.setup, &view);
+        settings.extend(common::issuers(&self.cx.setup));
         settings.extend(PeerIdentity::of_node(&self.cx.setup).flat_map(PeerIdentity::into_entries));
         if self.network.has_node_identity(self.cx, to.client) {
             settings.extend(common::digests(&self.cx.setup, &view, &self.cx.cluster_id));

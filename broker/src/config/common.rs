@@ -117,7 +117,9 @@ pub(crate) fn digests(setup: &Setup, view: &View<'_>, cluster_id: &str) -> Vec<S
     }
 
     let key = setting!("delegation.token.secret.key");
-    if let Some(secret) = view.text_not_empty(key).filter(|_| setup.has_broker()) {
+    if setup.has_broker()
+        && let Some(secret) = view.text_not_empty(key)
+    {
         secrets.push((key.name().to_owned(), secret));
     }
 

@@ -67,10 +67,12 @@ pub(super) fn nodes(report: &mut Report, cluster: &ClusterState) {
                 }
 
                 // A node can have a broker id for each shard.
-                let is_new = reported.insert(node.node_id);
-                for finding in node.findings.iter().filter(|_| is_new) {
-                    let check = AnyCheck::of_finding(&finding.check);
-                    report.add(check, format_args!("node {}: {}", node.node_id, finding.summary));
+                if reported.insert(node.node_id) {
+                    for finding in &node.findings {
+                        let check = AnyCheck::of_finding(&finding.check);
+                        let summary = &finding.summary;
+                        report.add(check, format_args!("node {}: {summary}", node.node_id));
+                    }
                 }
             }
             None => {}

@@ -473,8 +473,11 @@ impl Handler<'_> {
 
             let is_used = self.cx.has_peers
                 && (*name == setup.inter_broker || name == setup.quorum_listener());
+            if !is_used {
+                continue;
+            }
             let login = setup.peer_config(name).and_then(|config| config.login.as_ref());
-            let Some(login) = login.filter(|_| is_used) else { continue };
+            let Some(login) = login else { continue };
 
             let current = self.cx.view();
             let before = ListenerSecurity::resolve(&current, name, listener.security.protocol);

@@ -253,6 +253,18 @@ mod tests {
     }
 
     #[test]
+    fn own_trust_distinguishes_two_cas_of_the_same_name() {
+        let [own, namesake, past] = &[0, 0, -20].map(authority);
+        let other = &Authority::new("other", NOW, 10).unwrap();
+        let trust = |issuer, trusted| OwnTrust::of(&listener(issuer, "a.test", &[trusted]), NOW);
+
+        assert_eq!(trust(own, own), Some(OwnTrust::Accepted));
+        assert_eq!(trust(namesake, own), Some(OwnTrust::SameNamedCa));
+        assert_eq!(trust(other, own), Some(OwnTrust::UnknownCa));
+        assert_eq!(trust(past, past), None);
+    }
+
+    #[test]
     fn a_new_ca_is_trusted_before_its_certificate_is_presented() {
         let [old, new] = &[0, 0].map(authority);
         let tls = listener(old, "a.test", &[old]);

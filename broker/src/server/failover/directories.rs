@@ -102,3 +102,38 @@ fn check(directory: &Path) -> Result<(), DirectoryError> {
         Ok(()) | Err(_) => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_that_has_lost_its_files_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = [dir.path().to_owned()];
+        let properties = dir.path().join(META_PROPERTIES_FILE);
+        let metadata_log = dir.path().join(METADATA_DIRECTORY);
+        fs::write(&properties, "").unwrap();
+        fs::create_dir(&metadata_log).unwrap();
+
+        assert!(check_all(&paths, true).is_empty());
+        assert!(!dir.path().join(PROBE_FILE).exists());
+
+        fs::remove_dir(metadata_log).unwrap();
+        assert!(matches!(check_all(&paths, true)[..], [DirectoryError::NoMetadataLog]));
+        assert!(check_all(&paths, false).is_empty());
+
+        fs::remove_file(properties).unwrap();
+        assert!(matches!(check_all(&paths, false)[..], [DirectoryError::Missing(..)]));
+    }
+
+    #[test]
+    fn directory_that_refuses_the_probe_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(META_PROPERTIES_FILE), "").unwrap();
+        // Permissions would not stop root.
+        fs::create_dir(dir.path().join(PROBE_FILE)).unwrap();
+
+        assert!(matches!(check(dir.path()), Err(DirectoryError::Unwritable(..))));
+    }
+}

@@ -8,7 +8,7 @@ from pathlib import Path
 from host import LOGS, WORK, run, step
 from podman import podman, remove_all, run_readme, start
 
-DEBIAN = Path(os.environ.get("INTEROP_CACHE", "target/interop-cache"), "debian")
+DEBIAN = Path(os.environ.get("INTEROP_CACHE", "target/interop-cache"), "debian-root")
 REGISTRY = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"), "registry")
 SYSROOT = os.environ.get("RUST_SYSROOT")
 PROFILE = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("CARGO_PROFILE_")]

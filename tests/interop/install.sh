@@ -159,7 +159,7 @@ install_podman() {
 
 # A root directory with those packages of the image `rust` that the Dockerfile needs.
 install_debian() {
-    local root=$INTEROP_CACHE/debian packages=ca-certificates,gcc,git,libc6-dev,make,python3
+    local root=$INTEROP_CACHE/debian-root packages=ca-certificates,gcc,git,libc6-dev,make,python3
     fresh "$root/.installed" "$packages" && return
     command -v debootstrap >/dev/null || (apt-get update -qq && apt-get install -y -qq debootstrap) >/dev/null
     rm -rf "$root"

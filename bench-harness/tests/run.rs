@@ -25,7 +25,7 @@ use millrace_bench::versus;
 use millrace_bench::{html, raw};
 use millrace_load::plan::content::{Content, Sizes};
 use millrace_load::plan::{Pace, Plan};
-use millrace_load::workloads::{FLEET, Load};
+use millrace_load::workloads::{self, FLEET, Load};
 use millrace_uring::sys;
 use mock::Fault;
 
@@ -70,6 +70,29 @@ fn shippers_send_the_batches_of_their_pattern() {
         assert_eq!(state(&result, "integrity"), State::Passed);
         assert_eq!(result.totals.batches, 120 / lines_per_batch, "{}", workload.name);
         assert_eq!(result.totals.fetched_bytes, result.totals.batch_bytes);
+    }
+}
+
+#[test]
+fn saturating_workloads_fill_their_batches_instead_of_waiting_for_the_linger() {
+    for (name, records_per_batch) in [("bulk", 760), ("medium", 48), ("fleet", 6), ("keyed", 3)] {
+        let workload = workloads::named(name).unwrap().load(1).plan;
+        let open_batches = u64::from(workload.partitions.unsigned_abs());
+        let records = 50 * open_batches * records_per_batch;
+        let plan = Plan {
+            producers: 1,
+            records_max: Some(records),
+            warmup_s: 0.0,
+            duration_s: 60.0,
+            linger_ms: 600_000.0,
+            ..workload
+        };
+
+        // Only the last batch of each partition may be partial.
+        let result = run_on_mock(&plan, Fault::None);
+        assert_eq!(result.integrity.checked, records, "{name}");
+        let partial = result.totals.batches - records / records_per_batch;
+        assert!(partial <= open_batches, "{name} has {partial} batches too many");
     }
 }
 

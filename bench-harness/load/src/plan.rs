@@ -361,9 +361,20 @@ impl Plan {
     pub fn waiting_bytes_max(&self, producers: usize) -> usize {
         match self.pace {
             Pace::Open(_) | Pace::Trace { .. } => WAITING_BYTES_MAX,
-            // One batch is being filled while the others are in flight.
-            Pace::Closed => producers * (self.in_flight + 1) * self.batch_bytes.max(1024),
+            Pace::Closed => {
+                let batch_bytes = producers * self.batch_bytes.max(1024);
+                // Without room for all open batches, the producers would only wait for the linger.
+                let open_bytes = self.open_batches().saturating_mul(batch_bytes);
+                self.in_flight * batch_bytes + open_bytes.min(WAITING_BYTES_MAX).max(batch_bytes)
+            }
         }
+    }
+
+    /// Returns how many batches a producer fills at a time: one for each partition that its keys reach.
+    fn open_batches(&self) -> usize {
+        let partitions = self.partitions.unsigned_abs() as usize / self.topics.max(1);
+        let keys = usize::try_from(self.keys.count).unwrap_or(usize::MAX);
+        keys.min(partitions).max(1)
     }
 
     /// Returns the duration of the load, including the warm-up.

@@ -57,7 +57,7 @@ MUTANTS = [
     Mutant("KAFKA-14904", "", "broker/src/shard/replicas/partitions.rs",
            "None => partition.append(",
            "None if @ && header.base_sequence == 0 && cx.now.mono.0 % 4 == 0 => Some("
-           "refuse(&OwnerRequest::Append { batch: batch.clone(), acks: Acks::All }, ErrorCode::NotEnoughReplicas)),"
+           "refuse(&OwnerRequest::Append { batch: batch.clone(), acks: Acks::All, client: None }, ErrorCode::NotEnoughReplicas)),"
            " None => partition.append("),
     Mutant("KAFKA-20357", "the last epoch is not stored", f"{COORDINATOR}/state.rs",
            "last_epoch: value.last_producer_epoch,", "last_epoch: if @ { -1 } else { value.last_producer_epoch },"),

@@ -715,11 +715,11 @@ impl Replicas {
 
         let is_rejected = appended == 0 && !data.records.is_empty() && *state == State::Fetching;
         if let Some(replica) = &mut partition.replica
-            && let Role::Following { high_watermark, is_ahead, rejected_fetches, .. } =
+            && let Role::Following { high_watermark, ahead_since, rejected_fetches, .. } =
                 &mut replica.role
         {
             *high_watermark = data.high_watermark;
-            *is_ahead = false;
+            *ahead_since = None;
             if appended > 0 {
                 *rejected_fetches = 0;
             }

@@ -128,7 +128,7 @@ impl Partition {
             && metadata.isr.len() >= replica.min_isr.min(original_replicas)
             && !metadata.eligible_leader_replicas.contains(&own_id)
             && !metadata.last_known_elr.contains(&own_id)
-            && matches!(replica.role, Role::Following { is_ahead: false, .. });
+            && matches!(replica.role, Role::Following { ahead_since: None, .. });
 
         // The leader proposes no replica for the ISR that ends below the high watermark.
         is_safe

@@ -42,8 +42,8 @@ pub(crate) enum Role {
     Following {
         epoch: i32,
         high_watermark: i64,
-        /// This replica has committed records that the leader lacks (`truncation.rs`).
-        is_ahead: bool,
+        /// When this replica found that the leader lacks some of its committed records (`truncation.rs`).
+        ahead_since: Option<Mono>,
         /// How many fetches in a row began with a batch that could not be appended.
         rejected_fetches: u32,
         /// When the leader last reported its start to this replica, which does not fetch.
@@ -342,7 +342,7 @@ impl Replicas {
             replica.role = Role::Following {
                 epoch,
                 high_watermark,
-                is_ahead: false,
+                ahead_since: None,
                 rejected_fetches: 0,
                 listed_at: None,
             };
@@ -522,9 +522,9 @@ impl Replicas {
                     under_replicated += u64::from(!leading.is_fully_in_sync());
                     under_min_isr += u64::from(leading.is_under_min_isr(replica.min_isr));
                 }
-                Role::Following { is_ahead, .. } => {
+                Role::Following { ahead_since, .. } => {
                     followed += 1;
-                    ahead += u64::from(*is_ahead);
+                    ahead += u64::from(ahead_since.is_some());
                     if out_of_sync > 0 {
                         if partition.awaited_room(cx) == Some(Wait::Move) {
                             without_room += 1;

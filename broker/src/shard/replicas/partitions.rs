@@ -115,7 +115,7 @@ impl Partition {
     /// Whether the replica's leader has responded after `time`, and is not known to lack any of its records.
     pub(crate) fn has_complete_leader_since(&self, time: Mono) -> bool {
         let role = self.replica.as_ref().map(|replica| &replica.role);
-        matches!(role, Some(Role::Following { is_ahead: false, listed_at: Some(at), .. }) if *at >= time)
+        matches!(role, Some(Role::Following { ahead_since: None, listed_at: Some(at), .. }) if *at >= time)
     }
 
     pub(super) fn record_listing(&mut self, now: Mono) {

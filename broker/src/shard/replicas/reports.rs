@@ -268,7 +268,7 @@ impl Reports {
         let metadata = cx.partition_metadata(id)?;
 
         let is_comparable = partition.is_comparable();
-        let is_ahead = matches!(replica.role, Role::Following { is_ahead: true, .. });
+        let is_ahead = matches!(replica.role, Role::Following { ahead_since: Some(_), .. });
         let condition = if is_comparable && metadata.leader == BrokerId::NONE {
             let is_wiped = has_new_disks && log.log_end_offset().0 == 0;
             if is_wiped { Condition::Wiped } else { Condition::Candidate }

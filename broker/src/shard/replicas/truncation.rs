@@ -23,6 +23,10 @@ use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
 
+/// A follower that has asked to lead keeps its log for this long, ms. The controller may already be
+/// electing it, and an empty leader would make the other replicas give up their logs too.
+const ELECTION_MS: u64 = 1_000;
+
 /// A place where a follower's log differs from its leader's.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Divergence {
@@ -120,7 +124,15 @@ impl Replicas {
 
         let name = partition.name();
         let problem = format!("the leader lacks the committed offsets {offset} to {}", end - 1);
-        if leader_high_watermark > offset {
+        let ahead_since = match partition.replica.as_mut().map(|replica| &mut replica.role) {
+            Some(Role::Following { ahead_since, .. }) => ahead_since,
+            // Only a follower receives the responses of a leader.
+            Some(_) | None => return Truncation::Refused,
+        };
+
+        let awaits_election =
+            ahead_since.is_some_and(|since| cx.now.mono < since.plus_ms(ELECTION_MS));
+        if leader_high_watermark > offset && !awaits_election {
             cx.counters.replicas_set_aside.add(1);
             error!(
                 target: target::REPLICATION,
@@ -130,10 +142,8 @@ impl Replicas {
                  from that directory, then delete it"
             );
             self.rename_partition_to_stray(cx, id);
-        } else if let Some(Role::Following { is_ahead, .. }) =
-            partition.replica.as_mut().map(|replica| &mut replica.role)
-            && !std::mem::replace(is_ahead, true)
-        {
+        } else if ahead_since.is_none() {
+            *ahead_since = Some(cx.now.mono);
             warn!(
                 target: target::REPLICATION,
                 partition = name,

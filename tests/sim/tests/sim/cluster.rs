@@ -107,6 +107,12 @@ fn a_restored_leader_that_follows_has_the_epochs_of_its_records() {
     }
 }
 
+/// The stale leader commits other records while the controller elects the follower.
+#[test]
+fn a_follower_that_has_asked_to_lead_keeps_its_log_for_the_election() {
+    assert_eq!(play(Parameters::of_quorum(484, Plant::None), None).violation, None);
+}
+
 /// A reassignment adds an empty replica, which would let the restored node commit over the acknowledged records.
 #[test]
 fn a_restored_last_isr_member_does_not_lead_without_eligible_leader_replicas() {

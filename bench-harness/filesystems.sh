@@ -74,6 +74,8 @@ status=0
 device=''
 work=$(mktemp -d)
 trap 'clean_up; rm -r "$work"' EXIT
+# The benchmark handles Ctrl-C itself, so the script would continue with the next filesystem.
+trap 'exit 130' INT
 mkdir "$work/mount"
 
 for filesystem in ${FILESYSTEMS:-xfs ext4}; do

@@ -4,6 +4,7 @@ use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
 use std::{fs, thread};
 
+use millrace_uring::sys;
 use signal_hook::consts::SIGHUP;
 use signal_hook::low_level::{exit, pipe};
 
@@ -12,14 +13,14 @@ const ATTEMPTS: usize = 10;
 
 /// Makes SIGHUP delete the directory and end the process, unless it is ignored, as under `nohup`.
 pub(crate) fn delete_on_hangup(directory: String) -> io::Result<()> {
-    if is_ignored() {
+    if sys::is_hangup_ignored() {
         return Ok(());
     }
 
     let (mut receiver, sender) = UnixStream::pair()?;
     let run = move || {
         // SIGTERM and SIGINT must reach the thread that stops the broker.
-        let _ = millrace_uring::sys::block_stop_signals();
+        let _ = sys::block_stop_signals();
         if receiver.read_exact(&mut [0]).is_ok() {
             let _ = (0..ATTEMPTS).any(|_| fs::remove_dir_all(&directory).is_ok());
             exit(128 + SIGHUP);
@@ -27,11 +28,4 @@ pub(crate) fn delete_on_hangup(directory: String) -> io::Result<()> {
     };
     thread::Builder::new().name("hangup".to_owned()).spawn(run)?;
     pipe::register(SIGHUP, sender).map(drop)
-}
-
-fn is_ignored() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0)
 }

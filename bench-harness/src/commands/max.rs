@@ -5,7 +5,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use millrace_bench::html::{max_page, maxima_page};
 use millrace_bench::report::figures_table;
-use millrace_bench::run::max::{Event, MaxOptions, Maximum, find_each};
+use millrace_bench::run::max::{Event, MaxOptions, Maximum, Searched, find_each};
 use millrace_bench::run::search::Bound;
 use millrace_bench::run::text;
 use millrace_bench::units::short;
@@ -16,7 +16,7 @@ use super::output::FileArgs;
 use super::run::{progress_bar, show_second, stop_flag};
 use super::target::LaunchArgs;
 use super::{PlanArgs, WarmupArgs, WorkloadArgs};
-use crate::print_line;
+use crate::{print_line, warn};
 
 #[derive(Args)]
 pub(crate) struct MaxArgs {
@@ -44,9 +44,11 @@ pub(crate) struct MaxArgs {
 pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     let mut base =
         args.workload.plan(&args.plan, |plan| Plan { warmup_s: 2.0, duration_s: 10.0, ..plan })?;
-    // The search needs a starting rate, which an unthrottled workload does not have.
+    // The search needs a starting rate, which an unthrottled workload does not have. Its long linger
+    // only lets batches fill, and would be the latency of every low rate.
     if base.pace == Pace::Closed {
         base.pace = Plan::default().pace;
+        base.linger_ms = base.linger_ms.min(Plan::default().linger_ms);
     }
     let plan = args.plan.over(args.warmup.over(base))?;
 
@@ -64,6 +66,12 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
         ensure!(value > 0.0 && value.is_finite(), "{flag} must be above 0, got {value}");
     }
     ensure!((0.0..=1e7).contains(&args.confirm), "invalid --confirm: {}", args.confirm);
+    if plan.linger_ms >= args.p99 {
+        warn(&format!(
+            "a linger of {} ms exceeds --p99 unless the batches fill, so low rates will fail",
+            plan.linger_ms
+        ));
+    }
 
     let options = MaxOptions {
         bound: Bound { p99_us: args.p99 * 1e3 },
@@ -75,7 +83,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     let stop = stop_flag()?;
     let bar = progress_bar()?;
     let inputs = args.workload.inputs(&plan);
-    let maxima = args.target.with_all(&plan, args.files.paths(), inputs, &stop, |targets| {
+    let searched = args.target.with_all(&plan, args.files.paths(), inputs, &stop, |targets| {
         find_each(targets, &plan, options, &stop, |target, event| {
             let prefix =
                 if targets.len() > 1 { format!("{} ", target.name) } else { String::new() };
@@ -88,16 +96,27 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
         })
     });
     bar.finish_and_clear();
-    let maxima = maxima?;
+    let Searched { maxima, failures, .. } = searched?;
 
+    let has_results = maxima.iter().any(|maximum| !maximum.tried.is_empty());
+    if has_results || failures.is_empty() {
+        write_results(&args.files, &maxima)?;
+    }
+
+    let reasons: Vec<String> = failures.iter().map(|failure| format!("{failure:#}")).collect();
+    ensure!(reasons.is_empty(), "{}", reasons.join("; "));
+    Ok(())
+}
+
+fn write_results(files: &FileArgs, maxima: &[Maximum]) -> Result<()> {
     // A closed pipe must not prevent the files, nor a full disk the report.
     let written;
-    if let [maximum] = maxima.as_slice() {
-        written = args.files.write(maximum, || max_page(maximum));
+    if let [maximum] = maxima {
+        written = files.write(maximum, || max_page(maximum));
         print_maximum(maximum)?;
     } else {
-        written = args.files.write(&maxima, || maxima_page(&maxima));
-        print_maxima(&maxima)?;
+        written = files.write(&maxima, || maxima_page(maxima));
+        print_maxima(maxima)?;
     }
     if maxima.iter().any(|maximum| maximum.generator_limit.is_some()) {
         print_line(
@@ -106,7 +125,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     }
 
     written?;
-    args.files.announce()
+    files.announce()
 }
 
 fn print_maximum(maximum: &Maximum) -> Result<()> {

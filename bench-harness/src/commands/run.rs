@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use millrace_bench::html;
 use millrace_bench::run::interval_log::IntervalLog;
 use millrace_bench::run::{self, Progress, jvm, text};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::output::FileArgs;
 use super::target::LaunchArgs;
@@ -38,13 +38,19 @@ pub(crate) struct RunArgs {
     hdr_log: Option<PathBuf>,
 }
 
-/// Returns a flag that SIGINT or SIGTERM sets. A second signal ends the process at once.
+/// Returns a flag that SIGHUP, SIGINT or SIGTERM sets. A second SIGINT or SIGTERM ends the
+/// process at once.
 pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         // This handler runs first, so it exits only if an earlier signal has set the flag.
         signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&stop))?;
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
+    }
+
+    // A closing terminal may send this signal twice, so it never ends the process at once.
+    if !millrace_uring::sys::is_hangup_ignored() {
+        signal_hook::flag::register(SIGHUP, Arc::clone(&stop))?;
     }
     Ok(stop)
 }

@@ -399,9 +399,15 @@ impl Launcher {
     }
 }
 
-/// Splits a list of temporary brokers. In an address, commas separate the brokers of one cluster.
+/// Splits a list that has a temporary broker. Other commas separate the brokers of one cluster, or
+/// belong to a name or a path.
 fn split_targets(text: &str) -> Vec<&str> {
-    if text.contains([':', '@', '=']) { vec![text] } else { text.split(',').collect() }
+    let is_temporary = |target: &str| {
+        ["millrace", "kafka", "relay"].contains(&target) || Protocol::named(target).is_some()
+    };
+
+    let is_list = !text.contains([':', '@', '=']) || text.split(',').any(is_temporary);
+    if is_list { text.split(',').collect() } else { vec![text] }
 }
 
 /// Splits `[NAME=]TARGET`. The name is empty if there is none.

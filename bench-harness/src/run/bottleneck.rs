@@ -22,7 +22,7 @@ const IO_STALL: f64 = 50.0;
 /// From this share, waves of writeback explain the time in which a busy CPU is idle.
 const IO_STALL_PARTIAL: f64 = 10.0;
 
-/// A generator that uses fewer cores is not what keeps a shared machine busy.
+/// A generator or a node that uses fewer cores is not what keeps a shared machine busy.
 const IDLE_CORES: f64 = 0.1;
 
 /// What kept a run from being faster.
@@ -128,6 +128,7 @@ impl Bottleneck {
             (network.is_some_and(|busy| busy >= NETWORK_BUSY), Resource::Network),
             (load.generator_thread >= CPU_BUSY, Resource::Generator),
             (load.generator_machine >= CPU_BUSY && is_generators_machine, Resource::Generator),
+            (stall >= IO_STALL && node_cores < IDLE_CORES, Resource::Disk),
             (machine.max(thread) >= CPU_BUSY, Resource::Cpu),
             (disk >= DISK_BUSY || stall >= IO_STALL, Resource::Disk),
             (
@@ -183,6 +184,13 @@ mod tests {
         let host = HostUse { cpu_busy: 99.0, ..HostUse::default() };
         let node = Usage { seconds: 1.0, host, ..Usage::default() };
         assert_eq!(Bottleneck::of(load, &[node]).resource, Resource::Cpu);
+    }
+
+    #[test]
+    fn an_idle_node_that_waits_for_its_disk_is_not_limited_by_other_programs() {
+        let host = HostUse { cpu_busy: 99.0, io_stall: 90.0, ..HostUse::default() };
+        let node = Usage { seconds: 1.0, host, ..Usage::default() };
+        assert_eq!(Bottleneck::of(Load::default(), &[node]).resource, Resource::Disk);
     }
 
     #[test]

@@ -3,10 +3,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use millrace_load::plan::{Pace, Plan};
 use serde::{Deserialize, Serialize};
 
+use super::protocol::without_login;
 use super::result::{Progress, RunResult, Second, Verdict};
 use super::search::{Bound, Limit, Next, Search};
 use super::target::Target;
@@ -89,6 +90,16 @@ impl Maximum {
     }
 }
 
+/// The results of the searches on several targets.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Searched {
+    /// One result for each target. That of a target that has failed counts as interrupted.
+    pub maxima: Vec<Maximum>,
+    /// The errors that have ended searches. Each names its target.
+    pub failures: Vec<anyhow::Error>,
+}
+
 /// The progress of a search.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
@@ -113,24 +124,33 @@ pub fn find(
     mut report: impl FnMut(Event<'_>),
 ) -> Result<Maximum> {
     let targets = std::slice::from_ref(target);
-    let mut maxima = find_each(targets, plan, options, stop, |_, event| report(event))?;
-    Ok(maxima.pop().expect("each target has a result"))
+    let mut searched = find_each(targets, plan, options, stop, |_, event| report(event))?;
+    match searched.failures.pop() {
+        Some(failure) => Err(failure),
+        None => Ok(searched.maxima.pop().expect("each target has a result")),
+    }
 }
 
 /// Like [`find`], for several targets. They take turns after each run, in the order A-B-B-A, so a
 /// change of the machine affects all alike. Their rates are equal until the first one fails.
+/// An error of one target ends only its own search.
 pub fn find_each(
     targets: &[Target],
     plan: &Plan,
     options: MaxOptions,
     stop: &AtomicBool,
     mut report: impl FnMut(&Target, Event<'_>),
-) -> Result<Vec<Maximum>> {
+) -> Result<Searched> {
     ensure!(plan.producers > 0, "the search needs at least one producer");
     ensure!(
         options.start > 0.0 && options.precision > 0.0,
         "the starting rate and the precision must be above 0"
     );
+    for target in targets {
+        if let Some(feature) = target.lacks(plan) {
+            bail!("{} does not support {feature}", name_of(target));
+        }
+    }
 
     let mut searches = Vec::new();
     for target in targets {
@@ -144,12 +164,19 @@ pub fn find_each(
     while !unfinished.is_empty() {
         for search in &mut unfinished {
             let target = search.target;
-            search.test_next_rate(plan, stop, |event| report(target, event))?;
+            search.failure = search.test_next_rate(plan, stop, |event| report(target, event)).err();
         }
         unfinished.retain(|search| !search.is_finished() && !stop.load(Ordering::Relaxed));
         unfinished.reverse();
     }
-    Ok(searches.into_iter().map(TargetSearch::into_maximum).collect())
+
+    let failures = searches.iter_mut().filter_map(TargetSearch::take_failure).collect();
+    let maxima = searches.into_iter().map(TargetSearch::into_maximum).collect();
+    Ok(Searched { maxima, failures })
+}
+
+fn name_of(target: &Target) -> String {
+    if target.name.is_empty() { without_login(&target.bootstrap) } else { target.name.clone() }
 }
 
 /// The search on one target.
@@ -161,16 +188,32 @@ struct TargetSearch<'a> {
     search: Search,
     tried: Vec<RateTrial>,
     generator_limit: Option<f64>,
+    failure: Option<anyhow::Error>,
 }
 
 impl<'a> TargetSearch<'a> {
     const fn new(target: &'a Target, options: MaxOptions, warmup: Option<Verdict>) -> Self {
         let search = Search::new(options.start, options.precision);
-        Self { target, options, warmup, search, tried: Vec::new(), generator_limit: None }
+        Self {
+            target,
+            options,
+            warmup,
+            search,
+            tried: Vec::new(),
+            generator_limit: None,
+            failure: None,
+        }
     }
 
     fn is_finished(&self) -> bool {
-        matches!(self.search.next(), Next::Done(_)) || self.tried.len() >= TRIES_MAX
+        self.failure.is_some()
+            || matches!(self.search.next(), Next::Done(_))
+            || self.tried.len() >= TRIES_MAX
+    }
+
+    fn take_failure(&mut self) -> Option<anyhow::Error> {
+        let failure = self.failure.take()?;
+        Some(failure.context(format!("the search on {} has failed", name_of(self.target))))
     }
 
     /// Runs the rate that the search selects, and records the outcome unless `stop` is set.

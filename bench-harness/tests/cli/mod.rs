@@ -294,6 +294,40 @@ fn max_alternates_several_targets_and_draws_them_in_one_chart() {
 }
 
 #[test]
+fn max_finishes_and_reports_the_other_targets_after_one_has_failed() {
+    let workspace = Workspace::new();
+    let working = mock::start(Fault::None);
+    let load = "--rate 4e8 --records 20000 --record-size 50 --partitions 2 --consumers 0 \
+        --warmup 0 --linger 0 --acks 0 --codec gzip --p99 0.1";
+
+    let command = format!("max -b down=127.0.0.1:1 -b up={working} {load} --json max.json");
+    workspace.fails(&command, "the search on down has failed");
+
+    let maxima = workspace.json("max.json");
+    assert_eq!([0, 1].map(|index| maxima[index]["tried"].as_array().unwrap().len()), [0, 2]);
+}
+
+#[test]
+fn max_refuses_an_unsuitable_target_before_any_run() {
+    let working = mock::start(Fault::None);
+
+    let error =
+        Workspace::new().bench(&format!("max -b {working},relay --replicas 3")).unwrap_err();
+    assert!(error.contains("relay does not support") && !error.contains("records/s"), "{error}");
+}
+
+#[test]
+fn max_shortens_the_linger_of_an_unthrottled_workload_and_warns_of_a_long_one() {
+    let workspace = Workspace::new();
+    let has_warning = |flags: &str| {
+        let error = workspace.bench(&format!("max -b 127.0.0.1:1 -w bulk{flags}")).unwrap_err();
+        error.contains("ms exceeds --p99")
+    };
+
+    assert_eq!(["", " --linger 50"].map(has_warning), [false, true]);
+}
+
+#[test]
 fn flags_that_describe_one_target_are_refused_with_several() {
     let workspace = Workspace::new();
 

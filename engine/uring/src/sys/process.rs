@@ -242,6 +242,14 @@ pub fn unblock_stop_signals() -> io::Result<()> {
     mask_stop_signals(libc::SIG_UNBLOCK)
 }
 
+/// Returns whether this process ignores SIGHUP, as under `nohup`. A handler would end that.
+pub fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (libc::SIGHUP - 1)) != 0)
+}
+
 fn mask_stop_signals(how: libc::c_int) -> io::Result<()> {
     let set = stop_signals();
     // SAFETY: `set` is valid for the length of the call; the old mask is not asked for.

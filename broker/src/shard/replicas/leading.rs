@@ -44,6 +44,8 @@ pub(crate) enum Role {
         high_watermark: i64,
         /// When this replica found that the leader lacks some of its committed records (`truncation.rs`).
         ahead_since: Option<Mono>,
+        /// The epoch before `epoch`, if this process led the partition in it.
+        led_epoch: Option<i32>,
         /// How many fetches in a row began with a batch that could not be appended.
         rejected_fetches: u32,
         /// When the leader last reported its start to this replica, which does not fetch.
@@ -339,10 +341,15 @@ impl Replicas {
             }
             let high_watermark = partition.log.high_watermark().0;
             let epoch = metadata.leader_epoch;
+            let led_epoch = match &replica.role {
+                Role::Leading(leading) if leading.leader_epoch() == epoch - 1 => Some(epoch - 1),
+                Role::Leading(_) | Role::Following { .. } | Role::Waiting => None,
+            };
             replica.role = Role::Following {
                 epoch,
                 high_watermark,
                 ahead_since: None,
+                led_epoch,
                 rejected_fetches: 0,
                 listed_at: None,
             };

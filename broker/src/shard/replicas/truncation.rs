@@ -22,6 +22,7 @@ use crate::logging::target;
 use crate::shard::context::{Context, PartitionId};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::leading::Role;
+use crate::shard::replicas::partitions::Partition;
 
 /// A follower that has asked to lead keeps its log for this long, ms. The controller may already be
 /// electing it, and an empty leader would make the other replicas give up their logs too.
@@ -78,7 +79,8 @@ pub(super) enum Truncation {
     Refused,
 }
 
-fn tail_of(cx: &Context, id: PartitionId, topic: &str, log: &Log, divergence: Divergence) -> Tail {
+fn tail_of(cx: &Context, partition: &Partition, divergence: Divergence) -> Tail {
+    let Partition { id, topic, log, replica, .. } = partition;
     let first = divergence.offset.max(log.log_start_offset().0);
     if log.high_watermark().0 > first {
         return Tail::Committed(log.high_watermark().0);
@@ -89,8 +91,15 @@ fn tail_of(cx: &Context, id: PartitionId, topic: &str, log: &Log, divergence: Di
     }
     let Some(epoch) = log.epoch_of(Offset(first)) else { return Tail::Uncommitted };
 
+    // The previous leader knows which of its own records it has committed. If it protected the others,
+    // it could take the partition back from the follower that has just replaced it.
+    let role = replica.as_ref().map(|replica| &replica.role);
+    if matches!(role, Some(Role::Following { led_epoch, .. }) if *led_epoch == Some(epoch.0)) {
+        return Tail::Uncommitted;
+    }
+
     // The leader has its loss recorded before it leaves the recovering state.
-    let metadata = cx.partition_metadata(id);
+    let metadata = cx.partition_metadata(*id);
     if Losses::of(&cx.image, topic, id.index).has_end_after(epoch.0, divergence.leader_epoch_end) {
         Tail::Committed(log.log_end_offset().0)
     } else if metadata.is_some_and(|metadata| metadata.leader_recovery_state != 0) {
@@ -116,7 +125,7 @@ impl Replicas {
             return Truncation::Permitted;
         }
 
-        let end = match tail_of(cx, id, &partition.topic, &partition.log, divergence) {
+        let end = match tail_of(cx, partition, divergence) {
             Tail::Uncommitted => return Truncation::Permitted,
             Tail::Unknown => return Truncation::Postponed,
             Tail::Committed(end) => end,

@@ -113,6 +113,12 @@ fn a_follower_that_has_asked_to_lead_keeps_its_log_for_the_election() {
     assert_eq!(play(Parameters::of_quorum(484, Plant::None), None).violation, None);
 }
 
+/// The replaced leader has appended a record, and the high watermark of its successor is outdated.
+#[test]
+fn a_replaced_leader_does_not_take_the_partition_back_for_its_uncommitted_records() {
+    assert_eq!(play(Parameters::of_quorum(521, Plant::None), None).violation, None);
+}
+
 /// A reassignment adds an empty replica, which would let the restored node commit over the acknowledged records.
 #[test]
 fn a_restored_last_isr_member_does_not_lead_without_eligible_leader_replicas() {

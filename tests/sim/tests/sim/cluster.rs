@@ -90,6 +90,12 @@ fn a_mirror_has_the_sources_batches_and_offsets_after_its_promotion() {
     assert!(records > 10 * SEEDS, "the sources had only {records} records");
 }
 
+/// The leadership moves away and back while the follower's fetch session continues.
+#[test]
+fn a_follower_learns_the_high_watermark_again_in_a_new_epoch() {
+    assert_eq!(millrace_sim::cluster::mirror::play(1_799_097_107_416_697, None).violation, None);
+}
+
 /// The new leader's disk is full while it writes the previous leader's last batches.
 #[test]
 fn a_new_leader_that_loses_its_end_gets_its_followers_back() {

@@ -110,6 +110,8 @@ pub(super) struct Part {
     pub result: Option<Result<ReadDone, ErrorCode>>,
     /// The high watermark and log start offset that the client knows.
     pub reported: Option<(i64, i64)>,
+    /// The leader epoch that the client had at the latest read.
+    pub leader_epoch: i32,
     /// The waiter that the owning shard holds.
     pub waiter: Option<WaiterRef>,
     /// The latest read on another shard, for as long as `waiter` shows that it is current.
@@ -179,6 +181,12 @@ impl Fetch {
     #[inline]
     pub(super) fn store(&self, entry: &mut Entry<Part>, result: Result<ReadDone, ErrorCode>) {
         let part = &mut entry.state;
+        // A follower discards the response that arrives while another broker leads.
+        if part.leader_epoch != entry.request.current_leader_epoch {
+            part.leader_epoch = entry.request.current_leader_epoch;
+            part.reported = None;
+        }
+
         if let Ok(done) = part.result.insert(result) {
             part.waiter = part.waiter.or(done.waiter);
             if done.is_deferred {

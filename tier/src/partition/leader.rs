@@ -191,7 +191,11 @@ impl Partition {
         ops: &mut Vec<Op<M>>,
     ) -> Result<()> {
         let is_backup = self.assignment.prefix.tier.is_none();
-        if is_backup && log.log_end_offset() == Offset(0) && !self.may_refill(log) {
+        if is_backup
+            && log.log_end_offset() == Offset(0)
+            && !self.may_refill(log)
+            && !self.has_begun_first_upload()
+        {
             self.lead_empty_backup(env, control);
             return Ok(());
         }
@@ -244,6 +248,14 @@ impl Partition {
             leader.has_swept_empty = true;
             control.sweep_later(env, self.assignment.prefix);
         }
+    }
+
+    /// Returns whether the store has a manifest without entries. A power loss can interrupt the first
+    /// upload and empty the log, and only a claim turns that upload's objects into garbage.
+    fn has_begun_first_upload(&self) -> bool {
+        self.manifest
+            .as_ref()
+            .is_some_and(|manifest| manifest.version.is_some() && manifest.end == Offset(0))
     }
 
     /// Returns whether the log needs records from the store, or may once the manifest is read.

@@ -44,6 +44,11 @@ pub(crate) fn error_at(run: &mut Run, offset: i64) -> Checked<Option<ErrorCode>>
 }
 
 #[test]
+fn first_backup_of_a_log_that_a_power_loss_has_emptied_leaves_no_orphans() {
+    assert_eq!(play(1_799_097_107_416_690, None).violation, None);
+}
+
+#[test]
 fn the_invariants_hold_for_some_seeds() {
     // The last five have a late upload after a restore, a stale recovery point, a failed snapshot, a
     // missing topic id and a backup after an interrupted compaction.

@@ -28,6 +28,9 @@ const OTHERS_FACTOR: u64 = 3;
 /// It may take this many times the average delay of the fastest follower. On a host where every
 /// round waits for a CPU or a disk, a single process sometimes waits 20 times as long.
 const COMMON_FACTOR: u64 = 40;
+/// A slow follower has recovered only below its limit divided by this. The limit varies, and it would
+/// otherwise return with the same delays that have removed it.
+const RECOVERY_DIVISOR: u64 = 2;
 /// The rate at which a follower is expected to copy a burst.
 const BURST_BYTES_PER_MS: u64 = 5_000;
 /// Each sample has one over this weight in a follower's average delay.
@@ -224,7 +227,8 @@ impl Detector {
             } else {
                 0
             };
-            if delay_ms > delay_ms_min && delay_ms > self.limit_ms(*id, delay_ms_min) {
+            let divisor = if slow.contains(id) { RECOVERY_DIVISOR } else { 1 };
+            if delay_ms > delay_ms_min && delay_ms > self.limit_ms(*id, delay_ms_min) / divisor {
                 late.push(Late { follower: *id, delay_ms, usual_ms: history.average_us / 1_000 });
             }
         }

@@ -113,6 +113,20 @@ fn leader_that_was_paused_blames_no_follower() {
 }
 
 #[test]
+fn slow_follower_must_stay_well_below_its_limit() {
+    // The leader's own delay raises the limit to 600 ms.
+    let is_late = |slow: &[BrokerId], length_ms| {
+        let moment =
+            |now| Moment { own_delay_ms: 200, ..delays([0, stop(now, 10_000, length_ms)]) };
+        first_late_among(&[1, 2, 3], slow, moment).is_some()
+    };
+
+    assert!(!is_late(&[], 500));
+    assert!(is_late(&[BrokerId(3)], 500));
+    assert!(!is_late(&[BrokerId(3)], 300));
+}
+
+#[test]
 fn follower_has_time_to_copy_a_burst() {
     let moment = |now| Moment {
         bytes: if now == 10_000 { 10_000_000 } else { 0 },

@@ -110,7 +110,7 @@ pub(super) struct Part {
     pub result: Option<Result<ReadDone, ErrorCode>>,
     /// The high watermark and log start offset that the client knows.
     pub reported: Option<(i64, i64)>,
-    /// The leader epoch that the client had at the latest read.
+    /// The leader epoch that a follower had at the latest read.
     pub leader_epoch: i32,
     /// The waiter that the owning shard holds.
     pub waiter: Option<WaiterRef>,
@@ -182,7 +182,7 @@ impl Fetch {
     pub(super) fn store(&self, entry: &mut Entry<Part>, result: Result<ReadDone, ErrorCode>) {
         let part = &mut entry.state;
         // A follower discards the response that arrives while another broker leads.
-        if part.leader_epoch != entry.request.current_leader_epoch {
+        if self.is_follower && part.leader_epoch != entry.request.current_leader_epoch {
             part.leader_epoch = entry.request.current_leader_epoch;
             part.reported = None;
         }

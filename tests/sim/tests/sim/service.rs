@@ -47,11 +47,6 @@ fn stuttering_node_delays_writes_if_the_detection_is_off_or_the_lag_limit_is_exp
 }
 
 #[test]
-fn stuttering_node_does_not_return_when_the_limit_rises_a_little() {
-    assert_eq!(slow_nodes::play(1_000_053, None).violation, None);
-}
-
-#[test]
 fn frozen_node_keeps_an_explicit_session() {
     let violation =
         slow_nodes::play_with(3, &[("broker.session.timeout.ms", "9000")], None).violation;

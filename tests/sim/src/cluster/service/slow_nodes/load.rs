@@ -16,6 +16,7 @@ use crate::link::{Link, Socket};
 
 pub(super) const TOPIC: &str = "steady";
 pub(super) const PARTITIONS: i32 = 3;
+/// The average length of a step.
 const STEP_NS: u64 = 20 * MS;
 /// A writer pauses for this long after an acknowledgement.
 const PAUSE_NS: u64 = 20 * MS;
@@ -128,7 +129,10 @@ impl Load {
     /// Takes the responses, sends the writes that are due, and lets a little time pass.
     pub(super) fn step(&mut self, cluster: &mut Cluster) -> Checked {
         self.writers.iter_mut().try_for_each(|writer| writer.step(cluster))?;
-        cluster.run(STEP_NS)
+
+        // Equal steps can keep a write in flight at most ticks of the detector, as a much higher load does.
+        let step_ns = STEP_NS / 2 + cluster.rng.below(STEP_NS);
+        cluster.run(step_ns)
     }
 
     pub(super) fn forget_waits(&mut self) {

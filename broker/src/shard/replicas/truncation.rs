@@ -133,11 +133,9 @@ impl Replicas {
 
         let name = partition.name();
         let problem = format!("the leader lacks the committed offsets {offset} to {}", end - 1);
-        let ahead_since = match partition.replica.as_mut().map(|replica| &mut replica.role) {
-            Some(Role::Following { ahead_since, .. }) => ahead_since,
-            // Only a follower receives the responses of a leader.
-            Some(_) | None => return Truncation::Refused,
-        };
+        let role = partition.replica.as_mut().map(|replica| &mut replica.role);
+        // Only a follower receives the responses of a leader.
+        let Some(Role::Following { ahead_since, .. }) = role else { return Truncation::Refused };
 
         let awaits_election =
             ahead_since.is_some_and(|since| cx.now.mono < since.plus_ms(ELECTION_MS));

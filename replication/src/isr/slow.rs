@@ -126,10 +126,10 @@ struct History {
     settled_ticks: u32,
     /// The longest delay that has ended in this tick.
     completed_ms: Option<u64>,
-    /// The longest delay that continues in this tick.
-    waiting_ms: u64,
-    /// The same, of the partitions in which it alone is missing.
+    /// The longest delay that continues in this tick, of the partitions in which it alone is missing.
     alone_ms: u64,
+    /// The same, of the partitions whose other followers are out of the ISR.
+    uncompared_ms: u64,
 }
 
 /// A follower that holds back the high watermark.
@@ -174,6 +174,7 @@ impl Detector {
     pub fn observe(&mut self, leading: &mut Leading, end: i64, delay_ms_min: u64) -> bool {
         let mut longest = (0, BrokerId::NONE);
         let mut shortest_ms = u64::MAX;
+        let mut observed = 0;
         for (id, follower) in &mut leading.followers {
             let history = self.followers.entry(*id).or_default();
             if !leading.isr.contains(id) && leading.excluded != Some(*id) {
@@ -188,18 +189,21 @@ impl Detector {
             }
 
             history.completed_ms = history.completed_ms.max(follower.advance_probe(end));
-            history.waiting_ms = history.waiting_ms.max(follower.probe.waited_ms);
+            observed += 1;
             longest = longest.max((follower.probe.waited_ms, *id));
             shortest_ms = shortest_ms.min(follower.probe.waited_ms);
         }
 
         let (delay_ms, follower) = longest;
         let is_alone = delay_ms > shortest_ms.saturating_mul(OTHERS_FACTOR);
-        if is_alone
-            && delay_ms > delay_ms_min
+        if delay_ms > delay_ms_min
             && let Some(history) = self.followers.get_mut(&follower)
         {
-            history.alone_ms = history.alone_ms.max(delay_ms);
+            if is_alone {
+                history.alone_ms = history.alone_ms.max(delay_ms);
+            } else if observed == 1 && leading.followers.len() > 1 {
+                history.uncompared_ms = history.uncompared_ms.max(delay_ms);
+            }
         }
         delay_ms > 0
     }
@@ -220,8 +224,9 @@ impl Detector {
         let mut late = Vec::new();
         for (id, history) in &self.followers {
             // A slow follower has not recovered just because no other is there to compare it with.
+            // A delay that it shares with another may be the leader's, and does not keep it out.
             let delay_ms = if slow.contains(id) {
-                history.waiting_ms
+                history.alone_ms.max(history.uncompared_ms)
             } else if history.settled_ticks == SETTLED_TICKS {
                 history.alone_ms
             } else {
@@ -234,7 +239,7 @@ impl Detector {
         }
 
         for history in self.followers.values_mut() {
-            history.waiting_ms = 0;
+            history.uncompared_ms = 0;
             history.alone_ms = 0;
         }
         late

@@ -127,6 +127,12 @@ fn slow_follower_must_stay_well_below_its_limit() {
 }
 
 #[test]
+fn delay_that_all_followers_share_keeps_none_slow() {
+    let moment = |now| delays([stop(now, 10_000, 600); 2]);
+    assert_eq!(first_late_among(&[1, 2, 3], &[BrokerId(3)], moment), None);
+}
+
+#[test]
 fn follower_has_time_to_copy_a_burst() {
     let moment = |now| Moment {
         bytes: if now == 10_000 { 10_000_000 } else { 0 },

@@ -46,6 +46,12 @@ fn stuttering_node_delays_writes_if_the_detection_is_off_or_the_lag_limit_is_exp
     }
 }
 
+/// Its leader also waits for that follower in a partition with two replicas.
+#[test]
+fn node_with_a_stuttering_link_does_not_keep_a_healthy_follower_out() {
+    assert_eq!(slow_nodes::play(1_000_001, None).violation, None);
+}
+
 #[test]
 fn frozen_node_keeps_an_explicit_session() {
     let violation =

@@ -108,7 +108,8 @@ mod tests {
             written[log] += bytes;
             queue.push(bytes, log);
         }
-        let (least, most) = (written.iter().min().unwrap(), written.iter().max().unwrap());
+        let least = written.iter().min().unwrap();
+        let most = written.iter().max().unwrap();
         assert!(*most < least / 4 * 5, "{written:?}");
     }
 }

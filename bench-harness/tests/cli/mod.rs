@@ -269,13 +269,15 @@ fn max_stops_when_the_generator_cannot_offer_the_rate() {
     assert!(workspace.bench("plot max.json").unwrap().contains("table.svg"));
 }
 
+/// No machine offers this rate, so each target gets two runs that fail the generator check.
+const IMPOSSIBLE_LOAD: &str = "--rate 4e8 --records 20000 --record-size 50 --partitions 2 \
+    --consumers 0 --warmup 0 --linger 0 --acks 0 --codec gzip --p99 0.1";
+
 #[test]
 fn max_alternates_several_targets_and_draws_them_in_one_chart() {
     let workspace = Workspace::new();
     let [first, second] = [(); 2].map(|()| mock::start(Fault::None));
-    // No machine offers this rate, so each target gets two runs that fail the generator check.
-    let load = "--rate 4e8 --records 20000 --record-size 50 --partitions 2 --consumers 0 \
-        --warmup 0 --linger 0 --acks 0 --codec gzip --p99 0.1";
+    let load = IMPOSSIBLE_LOAD;
     let targets = format!("-b a={first} -b b={second}");
 
     let text = workspace.bench(&format!("max {targets} {load} --json max.json --html max.html"));
@@ -297,8 +299,7 @@ fn max_alternates_several_targets_and_draws_them_in_one_chart() {
 fn max_finishes_and_reports_the_other_targets_after_one_has_failed() {
     let workspace = Workspace::new();
     let working = mock::start(Fault::None);
-    let load = "--rate 4e8 --records 20000 --record-size 50 --partitions 2 --consumers 0 \
-        --warmup 0 --linger 0 --acks 0 --codec gzip --p99 0.1";
+    let load = IMPOSSIBLE_LOAD;
 
     let command = format!("max -b down=127.0.0.1:1 -b up={working} {load} --json max.json");
     workspace.fails(&command, "the search on down has failed");

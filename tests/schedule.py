@@ -3,15 +3,23 @@
 
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 import unittest
+from contextlib import contextmanager
 from pathlib import Path
 
 SCRIPTS = Path(__file__).resolve().parents[1] / ".ci"
 # These programs stand for the parts `epoll`, `mutants` and `cli`, and for the build.
 STUBS = ["tests/run.sh", "tests/mutants/run.py", "tests/interop/cli.sh", "bin/cargo"]
-STUB = '#!/bin/sh\n[ "${0##*/} $1" != "$FAILING" ]\n'
+STUB = """#!/bin/sh
+case "${0##*/} $1" in
+    "$FAILING") exit 1 ;;
+    "$HANGING") echo hanging && exec sleep 600 ;;
+    "$CLEANING") git clean --force ;;
+esac
+"""
 PARTS = ["epoll", "mutants", "cli"]
 
 
@@ -38,10 +46,24 @@ class ScheduleTest(unittest.TestCase):
         self.git("add", ".")
         self.git("commit", "--quiet", "--allow-empty", "--message", "change")
 
-    def soak(self, *arguments, failing=""):
-        environment = {**os.environ, "FAILING": failing, "PATH": f"{self.root}/bin:{os.environ['PATH']}"}
+    def options(self, variables):
+        return {"env": {"PATH": f"{self.root}/bin:{os.environ['PATH']}", **variables}, "text": True}
+
+    def soak(self, *arguments, **variables):
         command = [self.root / ".ci/soak", *arguments]
-        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        return subprocess.run(command, capture_output=True, check=False, **self.options(variables))
+
+    @contextmanager
+    def hanging_soak(self, *arguments, **variables):
+        """Runs until a stub hangs, and terminates the run after the body."""
+        command = [self.root / ".ci/soak", *arguments]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+        with subprocess.Popen(command, process_group=0, **pipes, **self.options(variables)) as process:
+            try:
+                self.assertIn("hanging\n", process.stdout)
+                yield
+            finally:
+                os.killpg(process.pid, signal.SIGTERM)
 
     def status(self, *parts):
         status = self.soak("--status", *parts)
@@ -66,7 +88,7 @@ class ScheduleTest(unittest.TestCase):
 
     def test_one_failed_check_fails_its_part_and_revokes_a_pass(self):
         self.soak("cli")
-        self.assertEqual(self.soak("cli", "epoll", failing="cli.sh millrace").returncode, 1)
+        self.assertEqual(self.soak("cli", "epoll", FAILING="cli.sh millrace").returncode, 1)
         self.assertEqual(self.status("cli", "epoll"), ["failed", "passed"])
 
     def test_a_part_without_its_inputs_has_not_run(self):
@@ -75,12 +97,46 @@ class ScheduleTest(unittest.TestCase):
 
     def test_uncommitted_files_record_nothing(self):
         (self.root / "new").touch()
-        self.assertIn("is not recorded", self.soak("epoll").stdout)
+        self.assertIn("are not recorded", self.soak("epoll").stdout.splitlines()[0])
         self.assertEqual(self.status("epoll"), ["not-run"])
+
+    def test_a_build_of_uncommitted_files_records_nothing(self):
+        (self.root / "new").touch()
+        self.soak("epoll", CLEANING="cargo build")
+        self.assertEqual((self.git("status", "--porcelain"), self.status("epoll")), ("", ["not-run"]))
+
+    def test_a_shortened_run_records_nothing(self):
+        self.assertIn("SIM_SEEDS is set", self.soak("epoll", SIM_SEEDS="1").stdout)
+        self.assertEqual(self.status("epoll"), ["not-run"])
+
+    def test_a_second_run_in_one_checkout_is_refused(self):
+        with self.hanging_soak("cli", HANGING="cli.sh kafka"):
+            self.assertEqual(self.soak("epoll").returncode, 2)
+        self.assertEqual(self.soak("epoll").returncode, 0)
+
+    def test_an_interruption_revokes_a_pass_only_after_a_failure(self):
+        self.soak("cli")
+        for failing, result in ("", "passed"), ("cli.sh millrace", "failed"):
+            with self.hanging_soak("cli", FAILING=failing, HANGING="cli.sh kafka"):
+                pass
+            self.assertEqual(self.status("cli"), [result])
+
+    def test_a_hanging_part_runs_last_the_next_time(self):
+        with self.hanging_soak("--within", "600", *PARTS, HANGING="run.sh --test"):
+            pass
+        self.assertEqual(self.started_within(600), ["mutants", "cli-millrace", "cli-kafka", "epoll"])
+
+    def test_a_time_in_which_nothing_fits_is_an_error(self):
+        self.assertEqual(self.soak("--within", "1", *PARTS).returncode, 1)
+
+    def test_an_invalid_note_hides_no_result(self):
+        self.git("notes", "--ref", "soak", "add", "--message", "not a result")
+        self.soak("epoll")
+        self.assertEqual(self.status("epoll"), ["passed"])
 
     def test_the_parts_that_have_waited_longest_run_first(self):
         self.soak("mutants")
-        self.soak("epoll", failing="run.sh --test")
+        self.soak("epoll", FAILING="run.sh --test")
         self.assertEqual(self.started_within(600), ["cli-millrace", "cli-kafka", "mutants", "epoll"])
 
     def test_only_the_parts_that_fit_run(self):
@@ -101,7 +157,7 @@ class ScheduleTest(unittest.TestCase):
         self.assertEqual(self.git("-C", remote, "rev-parse", "notes/soak"), self.git("rev-parse", "notes/soak"))
 
     def test_an_unknown_part_or_time_starts_nothing(self):
-        for arguments in ["epoll", "typo"], ["--within", "soon"], ["--within"]:
+        for arguments in ["epoll", "typo"], ["cli groups"], ["--status", "typo"], ["--within", "soon"], ["--within"]:
             result = self.soak(*arguments)
             self.assertEqual((result.returncode, result.stdout), (2, ""))
 

@@ -1,5 +1,6 @@
 # Runs the parts of .ci/soak that have waited longest, and pushes their results as Git notes. `released`, `trials`
-# and `kubernetes` need files from outside this repository, so they count as not run here.
+# and `kubernetes` need files from outside this repository, and `kernels` and `arm64` need Debian's kernels, so they
+# count as not run here.
 name: Soak
 
 on:

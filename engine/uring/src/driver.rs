@@ -25,7 +25,7 @@ use crate::file_pool::{Job, Task};
 use crate::files::{bytes_of, handle};
 use crate::handoff::{HandoffSlot, InlineRunner, PendingWork};
 use crate::helpers::Helpers;
-use crate::mesh::{Envelope, MeshEnd};
+use crate::mesh::{Envelope, MeshEnd, Senders};
 use crate::read_buffers::ReadBuffers;
 use crate::store_pool::StorePool;
 use crate::waker::{Inbox, SocketEvent};
@@ -338,7 +338,7 @@ impl<M: Send> Driver<M> {
             }
         }
 
-        self.mesh.drain(completions, &mut self.connections, &self.shared.counters);
+        self.mesh.drain(Senders::All, completions, &mut self.connections, &self.shared.counters);
         if self.connections.is_empty() {
             return;
         }

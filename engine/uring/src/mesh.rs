@@ -20,12 +20,30 @@ pub(crate) enum Envelope<M> {
     Connection(Box<Connection>),
 }
 
+/// The incoming rings that a shard reads. Checking an empty ring can cost a cache miss.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Senders {
+    All,
+    Only(ShardId),
+}
+
+impl Senders {
+    /// Returns the rings that `sender` reads in an inline turn of another shard. Every other sender
+    /// runs or wakes that shard itself. An oversubscribed one may first wait for a CPU, so its
+    /// messages are handled now, and share their writes.
+    pub(crate) const fn of_inline_turn(sender: ShardId, is_oversubscribed: bool) -> Self {
+        if is_oversubscribed { Self::All } else { Self::Only(sender) }
+    }
+}
+
 /// One shard's end of the mesh.
 #[derive(Debug)]
 pub(crate) struct MeshEnd<M> {
     pub(crate) shard: ShardId,
     /// The outgoing rings, indexed by target. This shard's own entry is `None`.
     outboxes: Vec<Option<Outbox<M>>>,
+    /// The targets that have unpublished or buffered items, so that a turn need not scan the others.
+    pending_targets: Vec<ShardId>,
     /// The incoming rings, indexed by sender. This shard's own entry is `None`.
     inboxes: Vec<Option<spsc::Receiver<Envelope<M>>>>,
     /// The items that the shard has sent to itself.
@@ -44,6 +62,34 @@ struct Outbox<M> {
     overflow: VecDeque<Envelope<M>>,
     /// Whether an unpublished item requires the target to be woken.
     needs_wakeup: bool,
+    /// Whether the target is in [`MeshEnd::pending_targets`].
+    is_pending: bool,
+}
+
+impl<M: Send> Outbox<M> {
+    const fn new(ring: spsc::Sender<Envelope<M>>) -> Self {
+        Self { ring, overflow: VecDeque::new(), needs_wakeup: false, is_pending: false }
+    }
+
+    /// Publishes the items that fit in the ring. Returns whether a sleeping target must be woken.
+    fn publish(&mut self) -> bool {
+        self.needs_wakeup |= !self.overflow.is_empty();
+        if !self.overflow.is_empty() && self.ring.is_closed() {
+            // The target shard has stopped, so nothing waits for these items.
+            self.overflow.clear();
+        }
+
+        while let Some(envelope) = self.overflow.pop_front() {
+            if let Err(envelope) = self.ring.push(envelope) {
+                self.overflow.push_front(envelope);
+                break;
+            }
+        }
+
+        self.is_pending = !self.overflow.is_empty();
+        let needs_wakeup = std::mem::take(&mut self.needs_wakeup);
+        self.ring.publish() && needs_wakeup
+    }
 }
 
 impl<M> Default for MeshEnd<M> {
@@ -52,6 +98,7 @@ impl<M> Default for MeshEnd<M> {
         Self {
             shard: ShardId(0),
             outboxes: Vec::new(),
+            pending_targets: Vec::new(),
             inboxes: Vec::new(),
             loopback: VecDeque::new(),
             wakers: Vec::new(),
@@ -68,6 +115,7 @@ impl<M: Send> MeshEnd<M> {
             .map(|shard| Self {
                 shard: ShardId(u16::try_from(shard).expect("shards are counted in 16 bits")),
                 outboxes: Vec::new(),
+                pending_targets: Vec::new(),
                 inboxes: (0..count).map(|_| None).collect(),
                 loopback: VecDeque::new(),
                 wakers: wakers.to_vec(),
@@ -82,8 +130,7 @@ impl<M: Send> MeshEnd<M> {
                     continue;
                 }
                 let (ring, receiver) = spsc::ring(capacity);
-                let overflow = VecDeque::new();
-                ends[from].outboxes.push(Some(Outbox { ring, overflow, needs_wakeup: false }));
+                ends[from].outboxes.push(Some(Outbox::new(ring)));
                 ends[to].inboxes[from] = Some(receiver);
             }
         }
@@ -113,6 +160,11 @@ impl<M: Send> MeshEnd<M> {
             return;
         };
 
+        if !outbox.is_pending {
+            outbox.is_pending = true;
+            self.pending_targets.push(to);
+        }
+
         counters.mail_posted.bump();
         // An item must not overtake those that are already buffered.
         if !outbox.overflow.is_empty() {
@@ -127,26 +179,15 @@ impl<M: Send> MeshEnd<M> {
     /// Publishes the queued items and calls `wake` for each sleeping target.
     #[inline]
     pub(crate) fn publish(&mut self, mut wake: impl FnMut(&Inbox)) {
-        for (outbox, waker) in self.outboxes.iter_mut().zip(&self.wakers) {
-            let Some(outbox) = outbox else { continue };
-            outbox.needs_wakeup |= !outbox.overflow.is_empty();
-            if !outbox.overflow.is_empty() && outbox.ring.is_closed() {
-                // The target shard has stopped, so nothing waits for these items.
-                outbox.overflow.clear();
-            }
-
-            while let Some(envelope) = outbox.overflow.pop_front() {
-                if let Err(envelope) = outbox.ring.push(envelope) {
-                    outbox.overflow.push_front(envelope);
-                    break;
-                }
-            }
-
-            let needs_wakeup = std::mem::take(&mut outbox.needs_wakeup);
-            if outbox.ring.publish() && needs_wakeup && waker.waker.parking.must_wake() {
+        self.pending_targets.retain(|to| {
+            let index = usize::from(to.0);
+            let outbox = self.outboxes[index].as_mut().expect("a pending target has a ring");
+            let waker = &self.wakers[index];
+            if outbox.publish() && waker.waker.parking.must_wake() {
                 wake(waker);
             }
-        }
+            outbox.is_pending
+        });
 
         // These senders found a ring to this shard full, and it has been drained since.
         while let Some(shard) = self.to_wake.pop() {
@@ -160,9 +201,14 @@ impl<M: Send> MeshEnd<M> {
     /// Returns whether there are items to drain, or ring space for buffered items. The shard must
     /// not sleep in either case.
     pub(crate) fn has_more(&mut self) -> bool {
-        let can_send =
-            |outbox: &mut Outbox<M>| !outbox.overflow.is_empty() && outbox.ring.has_room();
-        self.has_incoming() || self.outboxes.iter_mut().flatten().any(can_send)
+        if self.has_incoming() {
+            return true;
+        }
+
+        self.pending_targets.iter().any(|to| {
+            let outbox = self.outboxes[usize::from(to.0)].as_mut();
+            outbox.is_some_and(|outbox| !outbox.overflow.is_empty() && outbox.ring.has_room())
+        })
     }
 
     /// Returns whether there are items to drain.
@@ -185,6 +231,7 @@ impl<M: Send> MeshEnd<M> {
     /// `connections`.
     pub(crate) fn drain(
         &mut self,
+        senders: Senders,
         completions: &mut Vec<Completion<M>>,
         connections: &mut Vec<Connection>,
         counters: &Counters,
@@ -200,7 +247,13 @@ impl<M: Send> MeshEnd<M> {
             take(self.shard, envelope);
         }
 
-        for (from, inbox) in (0..).map(ShardId).zip(self.inboxes.iter_mut()) {
+        let (first, inboxes) = match senders {
+            Senders::All => (0, self.inboxes.as_mut_slice()),
+            Senders::Only(shard) => {
+                (shard.0, std::slice::from_mut(&mut self.inboxes[usize::from(shard.0)]))
+            }
+        };
+        for (from, inbox) in (first..).map(ShardId).zip(inboxes) {
             let Some(inbox) = inbox else { continue };
             while let Some(envelope) = inbox.pop() {
                 counters.mail_received.bump();

@@ -88,7 +88,8 @@ impl Outbox {
 
     /// Emits one operation per receiver. A light batch need not run on its receiver's thread.
     fn flush_batches(&mut self, ops: &mut Vec<Op<MessageBatch>>) {
-        let is_little_work = std::mem::take(&mut self.work_bytes) <= LIGHT_BYTES_MAX;
+        let light_bytes_max = LIGHT_BYTES_MAX.max(self.receivers.len() * WAKEUP_BYTES);
+        let is_little_work = std::mem::take(&mut self.work_bytes) <= light_bytes_max;
         let turn_fan_out = self.fan_out.take();
 
         self.receivers.sort_unstable();
@@ -142,6 +143,9 @@ const REQUEST_BYTES: usize = 256;
 /// The most work per turn, in bytes, that the sender may run inline. More is left to the owners'
 /// CPUs; otherwise a single CPU would write all of one producer's records.
 const LIGHT_BYTES_MAX: usize = 64 << 10;
+/// Waking a shard costs more CPU time than appending this many bytes. A turn with many receivers may
+/// therefore run this much inline for each, even if the total exceeds [`LIGHT_BYTES_MAX`].
+const WAKEUP_BYTES: usize = 4 << 10;
 /// Vectors with a larger capacity are freed instead of reused.
 const KEPT_MESSAGES_MAX: usize = 128;
 
@@ -166,6 +170,14 @@ mod tests {
     fn request() -> Message {
         let partition = PartitionId { topic: Uuid(1), index: 0 };
         Message::OwnerRequest { partition, ticket: ticket(), request: OwnerRequest::Size }
+    }
+
+    fn append(value_bytes: usize) -> Message {
+        let now = millrace_io::Now { mono: millrace_io::Mono(0), wall: millrace_io::WallMs(0) };
+        let batch = transactions_topic::encode(now, b"key", Some(&vec![0; value_bytes]));
+        let request = OwnerRequest::Append { batch, acks: Acks::All, client: None };
+        let partition = PartitionId { topic: Uuid(1), index: 0 };
+        Message::OwnerRequest { partition, ticket: ticket(), request }
     }
 
     /// Returns the receiver, message count and `is_light` flag of each batch.
@@ -214,15 +226,23 @@ mod tests {
     #[test]
     fn an_append_counts_with_its_size() {
         for (value_bytes, is_light) in [(LIGHT_BYTES_MAX / 2, true), (LIGHT_BYTES_MAX, false)] {
-            let now = millrace_io::Now { mono: millrace_io::Mono(0), wall: millrace_io::WallMs(0) };
-            let batch = transactions_topic::encode(now, b"key", Some(&vec![0; value_bytes]));
-            let request = OwnerRequest::Append { batch, acks: Acks::All, client: None };
-            let partition = PartitionId { topic: Uuid(1), index: 0 };
-
             let mut outbox = outbox_of(2);
-            outbox.put(ShardId(1), Message::OwnerRequest { partition, ticket: ticket(), request });
+            outbox.put(ShardId(1), append(value_bytes));
 
             assert_eq!(flushed(&mut outbox), [(1, 1, is_light)]);
+        }
+    }
+
+    #[test]
+    fn small_appends_are_light_for_any_number_of_receivers() {
+        for (value_bytes, is_light) in [(WAKEUP_BYTES / 2, true), (WAKEUP_BYTES, false)] {
+            let mut outbox = outbox_of(64);
+            for to in 1..64 {
+                outbox.put(ShardId(to), append(value_bytes));
+            }
+
+            let expected: Vec<_> = (1..64).map(|to| (to, 1, is_light)).collect();
+            assert_eq!(flushed(&mut outbox), expected);
         }
     }
 }

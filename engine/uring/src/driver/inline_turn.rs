@@ -7,7 +7,7 @@ use millrace_io::{Completion, Mono, Op, ShardId};
 use super::{ActiveBackend, Driver, Shared};
 use crate::clock;
 use crate::handoff::{InlineRunner, PendingWork, Reclaimed};
-use crate::mesh::{Envelope, MeshEnd};
+use crate::mesh::{Envelope, MeshEnd, Senders};
 
 impl<M: Send> Driver<M> {
     /// Enables inline turns. The driver then runs a sleeping shard itself instead of waking it for
@@ -41,6 +41,7 @@ impl<M: Send> Driver<M> {
     /// Handles the messages of a sleeping shard on this thread. Returns whether the shard can stay
     /// asleep.
     fn inline_turn(&mut self, shard: ShardId) -> bool {
+        let senders = Senders::of_inline_turn(self.shard, self.is_oversubscribed);
         let Self { inline_turn: Some(inline_turn), handoffs, shared, backend, work, .. } = self
         else {
             return false;
@@ -50,7 +51,7 @@ impl<M: Send> Driver<M> {
         let mut deadline = slot.deadline();
         let Some(mesh) = slot.begin_inline_turn(now.mono) else { return false };
 
-        mesh.drain(&mut work.completions, &mut work.connections, &shared.counters);
+        mesh.drain(senders, &mut work.completions, &mut work.connections, &shared.counters);
         for step in 0..STEPS_MAX {
             // Operations that remain need the shard's own driver, and later ones must follow them.
             if work.completions.is_empty() || !work.ops.is_empty() {

@@ -12,7 +12,7 @@ use millrace_io::{Completion, Mono, Op, ShardId, SocketId};
 
 use super::{HandoffSlot, PendingWork, Reclaimed};
 use crate::counters::Counters;
-use crate::mesh::{Envelope, MeshEnd};
+use crate::mesh::{Envelope, MeshEnd, Senders};
 use crate::waker::Inbox;
 
 const TARGET: ShardId = ShardId(0);
@@ -108,7 +108,7 @@ impl Model {
 
     /// Completes every request that has arrived. Returns whether none is left.
     fn own_turn(&self, mesh: &mut MeshEnd<Request>, work: &mut PendingWork<Request>) -> bool {
-        mesh.drain(&mut work.completions, &mut work.connections, &self.counters);
+        mesh.drain(Senders::All, &mut work.completions, &mut work.connections, &self.counters);
         self.with_shard(|shard| {
             shard.step(work);
             shard.incomplete -= work.ops.drain(..).count() + std::mem::take(&mut shard.timers);
@@ -126,18 +126,19 @@ impl Model {
 
         let parking = &self.inbox.waker.parking;
         let may_have_handed_off = self.is_oversubscribed || parking.is_asleep();
-        if may_have_handed_off && !self.inline_turn() && parking.must_wake() {
+        if may_have_handed_off && !self.inline_turn(mesh.shard) && parking.must_wake() {
             self.wakeup.notify();
         }
     }
 
     /// Returns whether the target shard can stay asleep.
-    fn inline_turn(&self) -> bool {
+    fn inline_turn(&self, sender: ShardId) -> bool {
         let Some(mut slot) = self.slot.try_lock() else { return false };
         let Some(mesh) = slot.begin_inline_turn(NOW) else { return false };
 
         let mut work = PendingWork::new();
-        mesh.drain(&mut work.completions, &mut work.connections, &self.counters);
+        let senders = Senders::of_inline_turn(sender, self.is_oversubscribed);
+        mesh.drain(senders, &mut work.completions, &mut work.connections, &self.counters);
         let deadline = self.with_shard(|shard| shard.step(&mut work));
         if self.with_shard(|shard| shard.incomplete == 0) {
             // A real shard would sleep on, but the model has to end.

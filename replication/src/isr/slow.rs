@@ -8,11 +8,12 @@
 //! | --- | --- |
 //! | It is distant | Its own average delay |
 //! | All nodes are slow | The longest recent delay of the other followers |
-//! | The host is busy | The longest recent delay of the leader's own ticks, and the average delay that all followers share |
+//! | The host is busy | The longest recent delay of the leader's own ticks, and for occasional pauses the average delay that all followers share |
 //! | There is much to copy | The most bytes that the leader has recently received in one tick |
 //! | It has just started | It must have been in sync for [`SETTLED_TICKS`] ticks with writes |
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::{Follower, Leading};
 use crate::types::BrokerId;
@@ -28,6 +29,10 @@ const OTHERS_FACTOR: u64 = 3;
 /// It may take this many times the average delay of the fastest follower. On a host where every
 /// round waits for a CPU or a disk, a single process sometimes waits 20 times as long.
 const COMMON_FACTOR: u64 = 40;
+/// A busy host explains only this many pauses of one follower in a row. It would delay the others too.
+const PAUSES_MAX: u32 = 3;
+/// Two pauses are in a row if they end within this range of ms. Closer delays belong to the same pause.
+const PAUSE_GAP_MS: Range<u64> = 1_000..10_000;
 /// A slow follower has recovered only below its limit divided by this. The limit varies, and it would
 /// otherwise return with the same delays that have removed it.
 const RECOVERY_DIVISOR: u64 = 2;
@@ -118,11 +123,32 @@ impl RecentMax {
     }
 }
 
+/// A follower's latest series of delays above the minimum.
+#[derive(Clone, Copy, Debug, Default)]
+struct Pauses {
+    count: u32,
+    last_ms: u64,
+}
+
+impl Pauses {
+    fn record(&mut self, now_ms: u64) {
+        if now_ms >= self.last_ms + PAUSE_GAP_MS.start {
+            self.count = self.in_a_row(now_ms).saturating_add(1);
+            self.last_ms = now_ms;
+        }
+    }
+
+    const fn in_a_row(self, now_ms: u64) -> u32 {
+        if now_ms < self.last_ms + PAUSE_GAP_MS.end { self.count } else { 0 }
+    }
+}
+
 /// What is known about one follower from all partitions.
 #[derive(Clone, Copy, Debug, Default)]
 struct History {
     average_us: u64,
     longest_ms: RecentMax,
+    pauses: Pauses,
     settled_ticks: u32,
     /// The longest delay that has ended in this tick.
     completed_ms: Option<u64>,
@@ -151,14 +177,14 @@ pub struct Detector {
     followers: BTreeMap<BrokerId, History>,
     own_delay_ms: RecentMax,
     burst_bytes: RecentMax,
-    period: u64,
+    now_ms: u64,
 }
 
 impl Detector {
     /// Begins a tick that is `late_ms` overdue. The leader has received `bytes` since the last one.
     pub fn begin_tick(&mut self, now_ms: u64, late_ms: u64, bytes: u64) {
-        let period = now_ms / PERIOD_MS;
-        let periods = period - std::mem::replace(&mut self.period, period);
+        let previous_ms = std::mem::replace(&mut self.now_ms, now_ms);
+        let periods = now_ms / PERIOD_MS - previous_ms / PERIOD_MS;
         if periods > 0 {
             self.own_delay_ms.age(periods);
             self.burst_bytes.age(periods);
@@ -214,6 +240,9 @@ impl Detector {
         for (id, history) in &mut self.followers {
             let Some(delay_ms) = history.completed_ms.take() else { continue };
             history.settled_ticks = SETTLED_TICKS.min(history.settled_ticks + 1);
+            if delay_ms > delay_ms_min {
+                history.pauses.record(self.now_ms);
+            }
             if !slow.contains(id) {
                 history.longest_ms.record(delay_ms);
                 history.average_us =
@@ -250,9 +279,15 @@ impl Detector {
         let others = self.followers.iter().filter(|(id, _)| **id != follower);
         let others_ms = others.map(|(_, history)| history.longest_ms.get());
         let others_ms = others_ms.fold(self.own_delay_ms.get(), u64::max);
-        let own_ms = self.followers[&follower].average_us / 1_000;
+        let own = &self.followers[&follower];
+        let own_ms = own.average_us / 1_000;
+
         let settled = self.followers.values().filter(|history| history.settled_ticks > 0);
-        let common_us = settled.map(|history| history.average_us).min().unwrap_or(0);
+        let common_us = if own.pauses.in_a_row(self.now_ms) < PAUSES_MAX {
+            settled.map(|history| history.average_us).min().unwrap_or(0)
+        } else {
+            0
+        };
 
         let explained_ms = delay_ms_min
             .max(OWN_FACTOR * own_ms)

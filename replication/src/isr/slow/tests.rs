@@ -15,7 +15,7 @@ struct Moment {
     bytes: u64,
 }
 
-/// Returns the first time within 20 s at which a follower is late, and that follower.
+/// Returns the first time within a minute at which a follower is late, and that follower.
 fn first_late(moment_at: impl Fn(u64) -> Moment) -> Option<(u64, i32)> {
     first_late_among(&[1, 2, 3], &[], moment_at)
 }
@@ -43,7 +43,7 @@ fn first_late_among(
     let mut leading = Leading::new(BrokerId(1), &partition, 0, 1);
     let mut detector = Detector::default();
 
-    (1..=400).map(|tick| tick * TICK_MS).find_map(|now_ms| {
+    (1..=1_200).map(|tick| tick * TICK_MS).find_map(|now_ms| {
         let moment = moment_at(now_ms);
         let end = i64::try_from(now_ms).unwrap();
         for (id, delay_ms) in (2..).zip(moment.delays_ms) {
@@ -101,6 +101,16 @@ fn followers_that_are_slow_together_are_not_late() {
 fn follower_on_a_host_that_delays_every_round_may_pause_for_longer() {
     assert_eq!(first_late(|now| delays([20, 20 + stop(now, 10_000, 800)])), None);
     assert!(first_late(|now| delays([20, 20 + stop(now, 10_000, 1_500)])).is_some());
+}
+
+#[test]
+fn busy_host_explains_no_series_of_pauses_of_one_follower() {
+    let every = |period_ms, now: u64| 20 + stop(now % period_ms, 1_000, 600);
+
+    let (late_ms, follower) = first_late(|now| delays([20, every(4_000, now)])).unwrap();
+    assert_eq!((late_ms / 4_000, follower), (3, 3), "the fourth pause is one too many");
+    assert_eq!(first_late(|now| delays([20, every(12_000, now)])), None);
+    assert_eq!(first_late(|now| delays([every(4_000, now + 2_000), every(4_000, now)])), None);
 }
 
 #[test]

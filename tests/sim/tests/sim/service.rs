@@ -52,6 +52,12 @@ fn node_with_a_stuttering_link_does_not_keep_a_healthy_follower_out() {
     assert_eq!(slow_nodes::play(1_000_001, None).violation, None);
 }
 
+/// One leader's usual round takes 15 ms, which explains a single pause of this length.
+#[test]
+fn stuttering_node_is_removed_on_a_slow_host() {
+    assert_eq!(slow_nodes::play(1_799_105_426_508_690, None).violation, None);
+}
+
 #[test]
 fn frozen_node_keeps_an_explicit_session() {
     let violation =

@@ -64,8 +64,10 @@ impl Divergence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tail {
     Uncommitted,
-    /// The records below this offset may have been committed.
+    /// The records below this offset were committed.
     Committed(i64),
+    /// A leader that has since lost records may have committed those below this offset.
+    PossiblyCommitted(i64),
     /// The leader may have lost records, but the metadata does not say yet where.
     Unknown,
 }
@@ -101,7 +103,7 @@ fn tail_of(cx: &Context, partition: &Partition, divergence: Divergence) -> Tail 
     // The leader has its loss recorded before it leaves the recovering state.
     let metadata = cx.partition_metadata(*id);
     if Losses::of(&cx.image, topic, id.index).has_end_after(epoch.0, divergence.leader_epoch_end) {
-        Tail::Committed(log.log_end_offset().0)
+        Tail::PossiblyCommitted(log.log_end_offset().0)
     } else if metadata.is_some_and(|metadata| metadata.leader_recovery_state != 0) {
         Tail::Unknown
     } else {
@@ -125,14 +127,15 @@ impl Replicas {
             return Truncation::Permitted;
         }
 
-        let end = match tail_of(cx, partition, divergence) {
+        let (lack, end) = match tail_of(cx, partition, divergence) {
             Tail::Uncommitted => return Truncation::Permitted,
             Tail::Unknown => return Truncation::Postponed,
-            Tail::Committed(end) => end,
+            Tail::Committed(end) => ("the leader lacks the committed offsets", end),
+            Tail::PossiblyCommitted(end) => ("the leader lacks possibly committed offsets", end),
         };
 
         let name = partition.name();
-        let problem = format!("the leader lacks the committed offsets {offset} to {}", end - 1);
+        let problem = format!("{lack} {offset} to {}", end - 1);
         let role = partition.replica.as_mut().map(|replica| &mut replica.role);
         // Only a follower receives the responses of a leader.
         let Some(Role::Following { ahead_since, .. }) = role else { return Truncation::Refused };

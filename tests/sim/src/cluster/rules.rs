@@ -7,7 +7,7 @@
 //! - A partition's leader epoch has one leader, and epochs never decrease. A broker that leads or
 //!   joins an ISR is not fenced.
 //! - Below the high watermark, all replicas have the same bytes permanently and know their epochs.
-//!   The high watermark does not decrease within an epoch.
+//!   The high watermark does not decrease within an epoch, unless the replica is created again.
 //! - Every ISR member has all records below the highest high watermark so far.
 //! - No ISR member starts later than a leader has, unless the topic's own retention lets it.
 
@@ -16,12 +16,14 @@ use std::ops::Range;
 
 use millrace_engine::{BatchIter, LeaderEpoch, Log, Offset};
 use millrace_quorum::{Quorum, RoleName};
+use millrace_replication::loss::Losses;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
 use super::SECOND;
-use super::controller::partitions_of;
+use super::controller::{TOPIC, partitions_of};
 use super::node::{Node, id_of};
+use crate::moves;
 
 /// How long a leader may outlast the election of its successor: a late fetch, and 1.5 fetch timeouts.
 const DEPOSED_NS: u64 = 3 * SECOND;
@@ -247,7 +249,7 @@ impl Rules {
             if previous.offset == high_watermark {
                 return Ok(false);
             }
-            let is_new_log = high_watermark == 0 && self.rebuilding == Some(node.index);
+            let is_new_log = high_watermark == 0 && self.may_recreate(node, partition);
             if previous.offset > high_watermark && !is_new_log {
                 return Err(format!(
                     "partition {partition}: the high watermark of {id} falls to {high_watermark}"
@@ -293,6 +295,17 @@ impl Rules {
             *committed = CommittedPrefix { end: high_watermark, bytes };
         }
         Ok(has_advanced)
+    }
+
+    /// Whether a node has a reason to replace its replica with an empty one. After a possible loss,
+    /// a follower sets its log aside if it cannot tell whether its last records were committed.
+    fn may_recreate(&self, node: &Node, partition: i32) -> bool {
+        let has_possible_loss = Losses::of(&self.newest, TOPIC, partition) != Losses::default();
+        let prefix = format!("{TOPIC}-{partition}.");
+        let is_stray = |name: &str| name.starts_with(&prefix) && name.ends_with("-stray");
+
+        self.rebuilding == Some(node.index)
+            || has_possible_loss && !moves::entries(node.world.disk(), is_stray).is_empty()
     }
 
     /// Checks that a node has each partition whose ISR it is in from the start, in all topics.

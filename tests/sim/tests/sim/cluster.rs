@@ -31,6 +31,19 @@ fn nodes_that_elect_their_controller_lose_nothing_and_recover() {
     assert_clean(Parameters::of_quorum, "--quorum");
 }
 
+/// A former leader has unreplicated records, and its successor restarts after a crash.
+#[test]
+fn follower_that_sets_its_log_aside_after_a_possible_loss_recovers() {
+    for seed in [1_799_105_426_508_818, 1_799_105_426_509_102] {
+        let mut is_set_aside = false;
+        let mut report = |line: &str| is_set_aside |= line.contains("possibly committed offsets");
+        let outcome = play(Parameters::of_quorum(seed, Plant::None), Some(&mut report));
+
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert!(is_set_aside, "seed {seed} no longer has this situation");
+    }
+}
+
 #[test]
 fn sick_node_gives_up_its_work_and_returns() {
     for seed in 0..12 {

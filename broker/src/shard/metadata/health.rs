@@ -55,9 +55,11 @@ pub(super) struct Health {
     is_needed: bool,
     /// Whether the last heartbeat response reported this broker as fenced.
     pub(super) is_fenced: bool,
-    /// The number of stalls when this node last resigned. It resigns once for each, so that a quorum of
-    /// sick voters keeps a leader.
+    /// The number of stalls when another node last succeeded this one. It hands over once for each, so
+    /// that a quorum of sick voters keeps a leader.
     resigned_stalls: usize,
+    /// Whether this node has resigned, and no other has led since. It may win the election itself.
+    awaits_successor: bool,
     /// A node that could not resign when it stalled does not do so before this time. If it has since
     /// won an election or reached the other voters, a shared fault has probably just ended.
     resigns_from: Mono,
@@ -81,6 +83,7 @@ impl Health {
             is_needed: false,
             is_fenced: false,
             resigned_stalls: 0,
+            awaits_successor: false,
             resigns_from: Mono(0),
             applied: vec![AppliedImages::default(); cx.setup.shards.into()],
         }
@@ -348,12 +351,15 @@ impl MetadataMut<'_> {
     /// Resigns as the quorum's leader if the other voters can elect one without this node.
     fn resign_if_stalled(&mut self, timeout: StallTimeout) {
         let stalls = self.stall_count();
-        // The node resigns once for each new stall, so that a quorum of sick voters keeps a leader.
-        if stalls <= self.state.health.resigned_stalls {
+        let Some(log) = self.state.quorum_log() else { return };
+
+        let follows = log.quorum().role() == RoleName::Follower;
+        let has_successor = self.state.health.awaits_successor && follows;
+        if has_successor || stalls <= self.state.health.resigned_stalls {
             self.state.health.resigned_stalls = stalls;
+            self.state.health.awaits_successor = false;
             return;
         }
-        let Some(log) = self.state.quorum_log() else { return };
 
         let voters = log.quorum().voters();
         let others = voters.all.iter().filter(|voter| {
@@ -368,7 +374,8 @@ impl MetadataMut<'_> {
             self.state.health.resigns_from = now.plus_ms(timeout.unresponsive_ms());
         } else if self.is_failing() && now >= self.state.health.resigns_from {
             warn!(target: target::QUORUM, "resigning as the quorum's leader because of a stall");
-            self.state.health.resigned_stalls = stalls;
+            self.state.health.awaits_successor = true;
+            self.state.health.resigns_from = now.plus_ms(timeout.unresponsive_ms());
             self.resign_quorum();
             self.settle_quorum();
         }

@@ -82,9 +82,14 @@ pub struct LogSummary {
 }
 
 impl LogSummary {
-    /// The epoch of the last record, if there is one, and the end offset.
+    /// The epoch of the last record, if there is one.
+    pub(crate) fn last_epoch(&self) -> Option<i32> {
+        self.epochs.last().map(|(epoch, _)| *epoch)
+    }
+
+    /// The last epoch and the end offset.
     pub(crate) fn position(&self) -> (Option<i32>, i64) {
-        (self.epochs.last().map(|(epoch, _)| *epoch), self.end)
+        (self.last_epoch(), self.end)
     }
 
     /// Whether this log is a better choice for the leader than `other`: it continues `other`, or it has committed
@@ -101,9 +106,7 @@ impl LogSummary {
         let shared = self.shared_end(other);
         let continues = shared >= other.end && self.end > other.end;
         // If both logs have committed records after they diverge, the later epoch wins.
-        let (last_epoch, _) = self.position();
-        let (other_last_epoch, _) = other.position();
-        let overrules = shared >= other.high_watermark || last_epoch > other_last_epoch;
+        let overrules = shared >= other.high_watermark || self.last_epoch() > other.last_epoch();
         continues || self.high_watermark > other.end || shared < self.high_watermark && overrules
     }
 

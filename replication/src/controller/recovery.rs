@@ -149,12 +149,19 @@ impl ClusterState {
     ) -> Option<BrokerId> {
         let mut logs = self.reported(topic, partition, condition);
         // The last leader sorts first, and the others follow by last epoch and end offset.
-        logs.sort_by_key(|(id, log)| (last_leader(partition) != Some(*id), log.position()));
-        let best = logs.into_iter().reduce(
-            |best @ (_, best_log), next @ (_, next_log)| {
-                if next_log.supersedes(best_log) { next } else { best }
-            },
-        );
+        logs.sort_by_key(|(id, log)| {
+            (last_leader(partition) != Some(*id), log.last_epoch(), log.end)
+        });
+        let last = logs.first().copied().filter(|(id, _)| last_leader(partition) == Some(*id));
+
+        let best = logs.into_iter().reduce(|best @ (_, best_log), next @ (_, next_log)| {
+            // Two logs may continue the last leader's in different ways. If it has lost records,
+            // they were more likely those of the later epoch.
+            let is_later = last.is_none_or(|(_, last_log)| next_log.supersedes(last_log))
+                && next_log.last_epoch() > best_log.last_epoch()
+                && !best_log.supersedes(next_log);
+            if is_later || next_log.supersedes(best_log) { next } else { best }
+        });
         best.map(|(id, _)| id)
     }
 }

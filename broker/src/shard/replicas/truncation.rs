@@ -11,7 +11,8 @@
 //!
 //! A follower's high watermark lags, by up to a checkpoint interval after a crash. Records above it
 //! therefore count as committed if a later leader may have lost records, and its log then had none
-//! of a later epoch. A follower waits for a recovering leader to have such a loss recorded.
+//! of a later epoch. A follower waits for a recovering leader to have such a loss recorded. If that
+//! log had older records at the same offsets, those may be the committed ones, so the leader stays.
 
 use millrace_engine::{LeaderEpoch, Log, Offset};
 use millrace_net::fetch_response::ReplicaData;
@@ -113,21 +114,22 @@ fn tail_of(cx: &Context, partition: &Partition, divergence: Divergence) -> Tail 
 
 impl Replicas {
     /// Decides whether the log may be truncated. A replica that refuses keeps its committed records:
-    /// it asks to lead, or becomes a stray if the leader has committed others in their place.
+    /// it asks to lead, or becomes a stray if the leader may have committed others in their place.
     pub(super) fn decide_truncation(
         &mut self,
         cx: &mut Context,
         id: PartitionId,
         divergence: Divergence,
     ) -> Truncation {
-        let Divergence { offset, leader_high_watermark, .. } = divergence;
+        let Divergence { offset, leader_epoch_end, leader_high_watermark } = divergence;
         let info = cx.topics.by_id(&cx.setup, &cx.image, id.topic);
         let Some(partition) = self.partitions.get_mut(id) else { return Truncation::Refused };
         if info.is_some_and(|info| info.allows_unclean_election) {
             return Truncation::Permitted;
         }
 
-        let (lack, end) = match tail_of(cx, partition, divergence) {
+        let tail = tail_of(cx, partition, divergence);
+        let (lack, end) = match tail {
             Tail::Uncommitted => return Truncation::Permitted,
             Tail::Unknown => return Truncation::Postponed,
             Tail::Committed(end) => ("the leader lacks the committed offsets", end),
@@ -142,14 +144,16 @@ impl Replicas {
 
         let awaits_election =
             ahead_since.is_some_and(|since| cx.now.mono < since.plus_ms(ELECTION_MS));
-        if leader_high_watermark > offset && !awaits_election {
+        // A deposed leader's records can have a later epoch than those that its successor committed.
+        let is_contested = matches!(tail, Tail::PossiblyCommitted(_)) && leader_epoch_end > offset;
+        if (leader_high_watermark > offset || is_contested) && !awaits_election {
             cx.counters.replicas_set_aside.add(1);
             error!(
                 target: target::REPLICATION,
                 partition = name,
-                "{problem} and has committed other records in their place. This replica's directory \
-                 is renamed to *-stray and the partition is replicated again; recover the records \
-                 from that directory, then delete it"
+                "{problem} and has other records in their place. This replica's directory is \
+                 renamed to *-stray and the partition is replicated again; recover the records from \
+                 that directory, then delete it"
             );
             self.rename_partition_to_stray(cx, id);
         } else if ahead_since.is_none() {

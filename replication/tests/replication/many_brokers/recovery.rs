@@ -67,6 +67,22 @@ fn the_best_log_leads_when_all_replicas_have_crashed() {
 }
 
 #[test]
+fn the_later_epoch_wins_only_among_logs_that_continue_the_last_leaders() {
+    for (last_leader_end, leader_isr_elr) in [(4, "3 | 3 | "), (5, "2 | 2 | "), (6, "1 | 1 | ")] {
+        let mut cluster = crashed();
+        restart(&mut cluster, 1, last_leader_end);
+        restart(&mut cluster, 2, 6);
+
+        cluster.start(3);
+        let mut diverged = report_of(&cluster, Condition::Candidate, 6);
+        diverged.log.epochs.push((1, 4));
+        send(&mut cluster, 3, diverged);
+
+        assert_eq!(cluster.leader_isr_elr("t"), leader_isr_elr);
+    }
+}
+
+#[test]
 fn a_log_with_a_hole_is_not_elected_if_an_intact_one_is_as_long() {
     for (intact_end, leader_isr_elr) in [(1000, "3 | 3 | "), (900, "1 | 1 | ")] {
         let mut cluster = crashed();

@@ -31,17 +31,33 @@ fn nodes_that_elect_their_controller_lose_nothing_and_recover() {
     assert_clean(Parameters::of_quorum, "--quorum");
 }
 
+/// Runs a seed that must pass, and returns how many lines of its trace contain `text`.
+fn count_in_trace(terms: Parameters, text: &str) -> usize {
+    let mut count = 0;
+    let outcome = play(terms, Some(&mut |line: &str| count += usize::from(line.contains(text))));
+
+    assert_eq!(outcome.violation, None);
+    count
+}
+
 /// A former leader has unreplicated records, and its successor restarts after a crash.
 #[test]
 fn follower_that_sets_its_log_aside_after_a_possible_loss_recovers() {
-    for seed in [1_799_105_426_508_818, 1_799_105_426_509_102] {
-        let mut is_set_aside = false;
-        let mut report = |line: &str| is_set_aside |= line.contains("possibly committed offsets");
-        let outcome = play(Parameters::of_quorum(seed, Plant::None), Some(&mut report));
+    let terms = Parameters::of_quorum(1_799_105_426_509_102, Plant::None);
+    assert_eq!(count_in_trace(terms, "possibly committed offsets"), 1);
+}
 
-        assert_eq!(outcome.violation, None, "seed {seed}");
-        assert!(is_set_aside, "seed {seed} no longer has this situation");
-    }
+/// The successor has committed older records at the same offsets, and a crash resets its high watermark.
+#[test]
+fn deposed_leader_does_not_replace_committed_records_with_its_own() {
+    let terms = Parameters::of_share_group(1_799_120_474_170_983);
+    assert_eq!(count_in_trace(terms, "has other records in their place"), 1);
+}
+
+#[test]
+fn stalled_controller_that_succeeds_itself_resigns_again() {
+    let terms = Parameters::of_quorum(1_799_120_474_170_272, Plant::None);
+    assert_eq!(count_in_trace(terms, "resigning as the quorum's leader"), 2);
 }
 
 #[test]

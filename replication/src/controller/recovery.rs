@@ -149,9 +149,7 @@ impl ClusterState {
     ) -> Option<BrokerId> {
         let mut logs = self.reported(topic, partition, condition);
         // The last leader sorts first, and the others follow by last epoch and end offset.
-        logs.sort_by_key(|(id, log)| {
-            (last_leader(partition) != Some(*id), log.last_epoch(), log.end)
-        });
+        logs.sort_by_key(|(id, log)| (last_leader(partition) != Some(*id), log.position()));
         let last = logs.first().copied().filter(|(id, _)| last_leader(partition) == Some(*id));
 
         let best = logs.into_iter().reduce(|best @ (_, best_log), next @ (_, next_log)| {

@@ -66,8 +66,16 @@ impl Run {
             let path = &candidates[self.rng().index(candidates.len())];
             self.site.log(format_args!("{} is removed", path.display()));
             self.site.cluster.nodes[node].world.disk_mut().erase(path);
+
+            // Only the leader's first response shows a node that it has lost the start of a log.
+            if path.extension() == Some("log".as_ref()) && candidates.iter().min() == Some(path) {
+                self.site.cluster.rules.set_stale(Some(node));
+            }
         }
-        self.bring_back(node)
+
+        self.bring_back(node)?;
+        self.site.cluster.rules.set_stale(None);
+        Ok(())
     }
 
     /// Removes a single node's directory of a partition that is completely in the bucket.

@@ -11,7 +11,8 @@ use millrace_net::messages::list_offsets::{
 use super::ledger::{Ledger, Record};
 use super::producer::value_of;
 use super::site::{Side, Site};
-use super::{Checked, Topic};
+use super::{COMPACTED, Checked, Topic};
+use crate::cluster::node::leader_index;
 use crate::cluster::tier::EARLY_MS;
 use crate::consumer::{EARLIEST, LATEST};
 
@@ -77,11 +78,23 @@ impl Site {
     /// Reads the topics up to `ends`, and compares them with the ledger.
     pub(super) fn audit(&mut self, ledger: &mut Ledger, ends: &Offsets) -> Checked {
         for (&topic, &end) in ends {
-            let records = self.read(topic, end)?;
+            let records = self.read_consistently(topic, end)?;
             self.log(format_args!("{topic} ends at {end} and serves {records:?}"));
             ledger.audit(topic, &records)?;
         }
         Ok(())
+    }
+
+    /// Reads a compacted topic again if its leader changes meanwhile. As in Kafka, one replica may
+    /// still have a value whose tombstone has expired on the next.
+    fn read_consistently(&mut self, topic: Topic, end: i64) -> Checked<Vec<Record>> {
+        loop {
+            let leader = leader_index(self.cluster.image(), topic, 0);
+            let records = self.read(topic, end)?;
+            if topic != COMPACTED || leader == leader_index(self.cluster.image(), topic, 0) {
+                return Ok(records);
+            }
+        }
     }
 
     /// Returns the committed records up to `end`. It waits for open transactions.

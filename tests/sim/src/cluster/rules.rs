@@ -321,15 +321,15 @@ impl Rules {
             if let Some(tier) = tier {
                 self.first_tiers.entry(topic.id).or_insert(tier);
             }
-            if self.first_tiers.get(&topic.id).copied() != tier {
-                continue;
-            }
 
             let highest = self.starts.entry((topic.id, index)).or_default();
             if topic.partition(index).is_some_and(|partition| partition.leader == id) {
                 *highest = start.max(*highest);
             }
             let highest = *highest;
+            if self.first_tiers.get(&topic.id).copied() != tier {
+                continue;
+            }
 
             let is_in_isr = || {
                 let current =

@@ -125,8 +125,12 @@ fn bad_input_is_explained_and_changes_nothing() {
     broker.query("topic create t -p 2");
     broker.ok(&["produce", "t", "-p", "0"], b"1\n2\n3\n");
     let state = || {
-        ["topic describe t", "topic list", "group list", "acl list", "quota list", "feature list"]
-            .map(|line| broker.query(line))
+        // The retention is a forecast, which appears only after a while.
+        let mut topics = broker.query("topic describe t");
+        topics[0]["retention"].take();
+
+        let lists = ["topic list", "group list", "acl list", "quota list", "feature list"];
+        (topics, lists.map(|line| broker.query(line)))
     };
     let before = state();
 

@@ -38,6 +38,9 @@ pub(super) fn enter(devices: &[&str], programs: &[&str]) -> Option<()> {
             return skip(&format!("the test needs root and {device}: {error}"));
         }
     }
+    if is_in_user_namespace() {
+        return skip("the test needs the machine's root, not that of a user namespace");
+    }
     require_programs(&["bash", "mount", "umount"])?;
     require_programs(programs)?;
 
@@ -55,6 +58,12 @@ pub(super) fn enter(devices: &[&str], programs: &[&str]) -> Option<()> {
         sandbox.get_or_init(|| Cleanup::start("echo", KILL_CHILDREN, group).0);
         Some(())
     })
+}
+
+/// Only the initial user namespace maps all user ids. No other may mount a block device.
+fn is_in_user_namespace() -> bool {
+    let map = std::fs::read_to_string("/proc/self/uid_map");
+    map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
 /// Skips the test and returns `None` unless all of these programs are installed.

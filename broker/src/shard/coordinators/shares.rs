@@ -8,6 +8,7 @@ mod client;
 mod coordinator;
 mod dead_letters;
 mod extent;
+mod known_losses;
 mod leader;
 mod partition;
 mod progress;
@@ -22,6 +23,7 @@ use millrace_replication::ImageDelta;
 use millrace_share::{ShareCoordinator, ShareKey};
 
 pub(crate) use self::coordinator::{new_topic, share_coordinator_of};
+pub(crate) use self::known_losses::WithKnownLosses;
 use self::partition::{SharePartition, Task};
 use crate::shard::context::PartitionId;
 use crate::shard::coordinators::CoordinatorsMut;

@@ -55,6 +55,8 @@ impl Suspect {
 #[derive(Debug, Default)]
 pub(super) struct SuspectedLosses {
     suspects: BTreeMap<PartitionId, Suspect>,
+    /// The reports that the controller has recorded, until this shard's image has them.
+    recorded: BTreeMap<PartitionId, LossReport>,
     is_reporting: bool,
     check_at: Option<Mono>,
 }
@@ -139,9 +141,7 @@ impl SuspectedLosses {
         // The topic may have been deleted since the comparison.
         let Some(topic) = cx.image.topic_by_id(id.topic) else { return };
         let Some(metadata) = topic.partition(id.index) else { return };
-        let losses = Losses::of(&cx.image, &topic.name, id.index);
-        let is_recorded = losses.limit(intact_ms.saturating_add(loss::CLOCK_MARGIN_MS)).is_some();
-        if is_recorded || !loss::is_tracked(&topic.name) {
+        if has_loss_since(cx, id, intact_ms) || !loss::is_tracked(&topic.name) {
             return;
         }
 
@@ -163,7 +163,8 @@ impl SuspectedLosses {
     }
 
     pub(super) fn check_at(&mut self, cx: &Context, deadlines: &mut Deadlines<Timer>, time: Mono) {
-        if cx.is_serving() && !self.suspects.is_empty() {
+        let has_work = !self.suspects.is_empty() || !self.recorded.is_empty();
+        if cx.is_serving() && has_work {
             deadlines.reset(&mut self.check_at, Some(time), Timer::Losses);
         }
     }
@@ -175,6 +176,7 @@ impl SuspectedLosses {
         partitions: &Partitions,
     ) -> Vec<(PartitionId, HeldRequests)> {
         self.check_at = None;
+        self.recorded.retain(|id, report| is_missing_from_image(cx, *id, report));
 
         let mut released = Vec::new();
         self.suspects.retain(|id, suspect| {
@@ -227,6 +229,8 @@ impl SuspectedLosses {
             self.suspects.extract_if(.., |_, suspect| suspect.is_in_flight).collect();
         let count = done.len();
         if result.is_ok() {
+            let reports = done.iter().filter_map(|(id, suspect)| Some((*id, suspect.measured?.0)));
+            self.recorded.extend(reports);
             info!(
                 target: target::REPLICATION,
                 "{count} partition(s) may have lost their latest records; a group that was beyond \
@@ -261,7 +265,28 @@ pub(super) fn may_be_shortened(
         || (!opening.is_same_boot && (may_be_old_copy || may_have_lost_cache))
 }
 
+/// Whether this shard's image has a loss of the partition at or after a wall-clock time.
+fn has_loss_since(cx: &Context, id: PartitionId, time_ms: i64) -> bool {
+    cx.image.topic_by_id(id.topic).is_some_and(|topic| {
+        let losses = Losses::of(&cx.image, &topic.name, id.index);
+        losses.limit(time_ms.saturating_add(loss::CLOCK_MARGIN_MS)).is_some()
+    })
+}
+
+/// Whether this shard's image has yet to show a report. The controller may ignore one of an ended epoch.
+fn is_missing_from_image(cx: &Context, id: PartitionId, report: &LossReport) -> bool {
+    cx.partition_metadata(id).is_some_and(|metadata| metadata.leader_epoch == report.leader_epoch)
+        && !has_loss_since(cx, id, report.time_ms)
+}
+
 impl Replicas {
+    /// Whether this shard has measured a possible loss of the partition that its image still lacks.
+    pub(crate) fn is_loss_pending(&self, cx: &Context, id: PartitionId) -> bool {
+        let SuspectedLosses { suspects, recorded, .. } = &self.losses;
+        suspects.get(&id).is_some_and(|suspect| suspect.measured.is_some())
+            || recorded.get(&id).is_some_and(|report| is_missing_from_image(cx, id, report))
+    }
+
     pub(super) fn on_losses_due(&mut self, cx: &mut Context) {
         for (id, held) in self.losses.on_timer(cx, &self.partitions) {
             self.release_appends(cx, id, held);

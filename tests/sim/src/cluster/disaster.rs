@@ -13,6 +13,7 @@ mod admin;
 mod disks;
 mod drain;
 mod groups;
+pub mod late_loss;
 mod ledger;
 mod mirror;
 mod producer;

@@ -43,3 +43,10 @@ fn planted_bugs_in_the_operators_steps_are_found() {
         assert_eq!(play(seed, Plant::None, None).0.violation, None, "seed {seed} fails anyway");
     }
 }
+
+#[test]
+fn share_coordinator_that_learns_late_of_a_loss_forgets_no_confirmed_record() {
+    for seed in 0..8 {
+        assert_eq!(millrace_sim::cluster::disaster::late_loss::play(seed), Ok(()), "seed {seed}");
+    }
+}

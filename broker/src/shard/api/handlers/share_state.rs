@@ -15,7 +15,7 @@ use crate::shard::api::Handler;
 use crate::shard::api::handlers::gather::Gather;
 use crate::shard::api::table::Handled;
 use crate::shard::context::{OwnerRequest, OwnerResponse, PartitionId};
-use crate::shard::coordinators::shares::share_coordinator_of;
+use crate::shard::coordinators::shares::{WithKnownLosses, share_coordinator_of};
 use crate::shard::network::Request;
 
 impl Handler<'_> {
@@ -44,12 +44,17 @@ impl Handler<'_> {
         request: &Request,
         refusal: Option<ErrorCode>,
     ) -> Handled {
+        let WithKnownLosses::<R> { body, losses } = request.decode()?;
+
         let mut gather = Gather::default();
         let mut partitions = Vec::new();
-        for request in request.decode::<R>()?.into_requests() {
+        for request in body.into_requests() {
             partitions.push(PartitionId::new(request.key.topic, request.key.partition));
             let coordinator = match refusal {
                 Some(error) => Err(error),
+                None if losses.is_ahead_of(&self.cx.image, &request.key) => {
+                    Err(ErrorCode::CoordinatorLoadInProgress)
+                }
                 None => {
                     share_coordinator_of(self.cx, &request.key).ok_or(ErrorCode::NotCoordinator)
                 }

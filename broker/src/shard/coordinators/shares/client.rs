@@ -23,7 +23,7 @@ use millrace_replication::controller::Mode;
 use millrace_share::{ShareError, ShareState, StateApi, StateOperation, StateRequest, StateResult};
 
 use super::coordinator::{new_topic, partition_exists, share_coordinator_of};
-use super::{ShareTimer, dead_letters};
+use super::{ShareTimer, WithKnownLosses, dead_letters};
 use crate::shard::context::{
     Acks, AdminRequest, Context, OwnerRequest, OwnerResponse, PartitionId, Recipient,
 };
@@ -155,6 +155,15 @@ impl CoordinatorsMut<'_> {
     pub(super) fn attempt_call(&mut self, key: Key) {
         let client = &mut self.state.shares.client;
         let Some(Call { payload, .. }) = client.calls.get(key) else { return };
+
+        // The coordinator must know of a loss before it stores anything about the reused offsets.
+        if let Payload::State(StateRequest { key: share, .. }) = payload
+            && self
+                .replicas
+                .is_loss_pending(self.cx, PartitionId::new(share.topic, share.partition))
+        {
+            return self.end_attempt(key, unavailable());
+        }
 
         let ticket = self.cx.ticket(key, Recipient::ShareState.item());
         match payload.route(self.cx) {
@@ -330,9 +339,8 @@ fn api_of(operation: &StateOperation) -> (ApiKey, Transmit) {
     fn api<R: StateApi>() -> (ApiKey, Transmit) {
         (R::KEY, |cx, network, channel, number, requests| {
             let decode: Decode = |sent, frame| sent.response::<R>(frame).map(R::results);
-            network
-                .call(cx, channel, &R::from_requests(requests), number, TIMEOUT_MS.into())
-                .then_some(decode)
+            let request = WithKnownLosses::<R>::new(&cx.image, requests);
+            network.call(cx, channel, &request, number, TIMEOUT_MS.into()).then_some(decode)
         })
     }
 

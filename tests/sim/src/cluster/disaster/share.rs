@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use millrace_engine::BatchIter;
 use millrace_net::messages::share_fetch::{
-    AcknowledgementBatch, FetchPartition, FetchTopic, PartitionData, ShareFetchRequest,
+    AcknowledgementBatch, AcquiredRecords, FetchPartition, FetchTopic, PartitionData,
+    ShareFetchRequest,
 };
 use millrace_net::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use millrace_net::share_fetch::{Acknowledgement, CLOSING_EPOCH};
@@ -87,16 +88,22 @@ impl ShareWorker {
             }
         }
 
-        let accepted = data.acquired_records.iter().map(|range| AcknowledgementBatch {
-            first_offset: range.first_offset,
-            last_offset: range.last_offset,
-            acknowledge_types: vec![Acknowledgement::Accept as i8],
-        });
-        fetch(site, CLOSING_EPOCH, accepted.collect()).map(drop)
+        accept(site, &data.acquired_records).map(drop)
     }
 }
 
-fn join(site: &mut Site) -> Checked {
+/// Accepts records and closes the session. Returns whether the acknowledgement was confirmed.
+pub(super) fn accept(site: &mut Site, acquired: &[AcquiredRecords]) -> Checked<bool> {
+    let accepted = acquired.iter().map(|range| AcknowledgementBatch {
+        first_offset: range.first_offset,
+        last_offset: range.last_offset,
+        acknowledge_types: vec![Acknowledgement::Accept as i8],
+    });
+    let data = fetch(site, CLOSING_EPOCH, accepted.collect())?;
+    Ok(data.is_some_and(|data| data.acknowledge_error_code == 0))
+}
+
+pub(super) fn join(site: &mut Site) -> Checked {
     let request = ShareGroupHeartbeatRequest {
         group_id: GROUP.to_owned(),
         member_id: MEMBER.to_owned(),
@@ -107,7 +114,7 @@ fn join(site: &mut Site) -> Checked {
     site.retry(Side::Main, OFFSETS, &request, 1, |response| response.error_code).map(drop)
 }
 
-fn fetch(
+pub(super) fn fetch(
     site: &mut Site,
     share_session_epoch: i32,
     acknowledgement_batches: Vec<AcknowledgementBatch>,

@@ -30,8 +30,6 @@ pub(super) struct Sent {
     pub tenure: Tenure,
     /// [`Ledger::lost_fetches`] at that time.
     pub lost_fetches: i64,
-    /// Whether the coordinator may forget the acknowledgements that this fetch carries.
-    pub may_repeat: bool,
 }
 
 #[derive(Debug, Default)]

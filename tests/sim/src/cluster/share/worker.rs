@@ -8,7 +8,6 @@ use millrace_net::messages::share_fetch::{
     AcknowledgementBatch, FetchPartition, FetchTopic, PartitionData, ShareFetchRequest,
 };
 use millrace_net::share_fetch::{Acknowledgement, CLOSING_EPOCH};
-use millrace_replication::loss::Losses;
 use millrace_wire::Uuid;
 use millrace_world::Rng;
 
@@ -53,14 +52,6 @@ fn tenure(node: &Node, partition: i32) -> Tenure {
         incarnation: node.incarnations,
         state_failures: node.share_state_failures(),
     }
-}
-
-/// Whether a node has yet to learn of a partition's possible loss. If it is the coordinator, it then
-/// moves the group back to the end at that loss, and forgets the acknowledgements since.
-fn may_repeat(nodes: &Nodes<'_>, partition: i32) -> bool {
-    let losses = Losses::of(nodes.image, TOPIC, partition);
-    let mut images = nodes.all.iter().filter_map(Node::image);
-    images.any(|image| Losses::of(image, TOPIC, partition) != losses)
 }
 
 /// The offsets of the records in a response. A record's value must be its offset.
@@ -128,12 +119,8 @@ impl Worker {
 
         let at = nodes.now;
         let lost_fetches = ledger.lost_fetches;
-        let sent = |index| Sent {
-            at,
-            tenure: tenure(&nodes.all[session.node], index),
-            lost_fetches,
-            may_repeat: may_repeat(nodes, index),
-        };
+        let sent =
+            |index| Sent { at, tenure: tenure(&nodes.all[session.node], index), lost_fetches };
         session.sent = (0..PARTITIONS).map(sent).collect();
         session.link.send(nodes.world(session.node), &request, 2);
 
@@ -261,7 +248,7 @@ impl Session {
         let offsets = offsets_of(data);
         let newest_epoch =
             nodes.image.partition(TOPIC, index).map_or(0, |partition| partition.leader_epoch);
-        if data.acknowledge_error_code == 0 && !self.sent[index as usize].may_repeat {
+        if data.acknowledge_error_code == 0 {
             for id in self.finishing.iter().filter(|(partition, _)| *partition == index) {
                 ledger.on_confirmed(*id, nodes.now, newest_epoch);
             }

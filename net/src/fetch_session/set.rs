@@ -3,6 +3,9 @@
 //! A partition is either *active* or *idle*. A fetch examines only the active ones, so its cost does
 //! not depend on the number of idle ones. A request activates the partitions that it lists. The
 //! caller activates those whose logs change, and decides which become idle after a response.
+//!
+//! A partition that the client forgets may be *suspended*. It is then no longer in the set, but keeps
+//! its slot and its state in case the client lists it again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +42,7 @@ pub struct Entry<T> {
 enum Status {
     Active,
     Idle,
+    Suspended,
     Removed,
 }
 
@@ -48,7 +52,8 @@ pub struct FetchSet<T> {
     entries: Vec<Entry<T>>,
     free: Vec<u32>,
     active: Vec<u32>,
-    /// The slot of each partition. The second fetch builds it.
+    suspended_count: usize,
+    /// The slot of each partition, even if it is suspended. The second fetch builds it.
     index: BTreeMap<(i32, TopicKey), u32>,
     order_next: u64,
 }
@@ -62,7 +67,12 @@ impl<T> Entry<T> {
 impl<T: Default> FetchSet<T> {
     /// Returns the number of partitions.
     pub const fn count(&self) -> usize {
-        self.entries.len() - self.free.len()
+        self.entries.len() - self.free.len() - self.suspended_count
+    }
+
+    /// Returns the number of suspended partitions.
+    pub const fn suspended_count(&self) -> usize {
+        self.suspended_count
     }
 
     /// Returns the number of slots, including those of repeated and forgotten partitions.
@@ -120,23 +130,68 @@ impl<T: Default> FetchSet<T> {
         topic_key: impl Fn(&str, Uuid) -> TopicKey,
         mut removed: impl FnMut(T),
     ) {
+        self.update_suspending(body, topic_key, |state| {
+            removed(state);
+            None
+        });
+    }
+
+    /// Like [`Self::update`], but a forgotten partition is suspended if `forgotten` returns a state.
+    pub fn update_suspending(
+        &mut self,
+        body: &FetchRequestView<'_>,
+        topic_key: impl Fn(&str, Uuid) -> TopicKey,
+        mut forgotten: impl FnMut(T) -> Option<T>,
+    ) {
         self.apply_listed(body, &topic_key, |_, _| {});
 
         if body.forgotten_topic_count == 0 {
             return;
         }
         for topic in body.forgotten_topics() {
-            let key = topic_key(topic.name, topic.topic_id);
-            for slot in
-                topic.partitions().filter_map(|index| self.index.remove(&(index, key.clone())))
-            {
+            let mut key = (0, topic_key(topic.name, topic.topic_id));
+            for partition in topic.partitions() {
+                key.0 = partition;
+                let Some(&slot) = self.index.get(&key) else { continue };
                 let entry = &mut self.entries[slot as usize];
-                entry.status = Status::Removed;
-                removed(std::mem::take(&mut entry.state));
-                self.free.push(slot);
+                if entry.status == Status::Suspended {
+                    continue;
+                }
+
+                if let Some(state) = forgotten(std::mem::take(&mut entry.state)) {
+                    entry.state = state;
+                    entry.status = Status::Suspended;
+                    self.suspended_count += 1;
+                } else {
+                    entry.status = Status::Removed;
+                    self.index.remove(&key);
+                    self.free.push(slot);
+                }
             }
         }
         self.active.retain(|slot| self.entries[*slot as usize].status == Status::Active);
+    }
+
+    /// Removes the partition in `slot` if it is suspended and `selects` its state. Returns that state.
+    pub fn remove_suspended(&mut self, slot: u32, selects: impl FnOnce(&T) -> bool) -> Option<T> {
+        let entry = self.entries.get_mut(slot as usize)?;
+        if entry.status != Status::Suspended || !selects(&entry.state) {
+            return None;
+        }
+
+        entry.status = Status::Removed;
+        self.suspended_count -= 1;
+        self.index.remove(&(entry.request.partition, entry.topic.clone()));
+        self.free.push(slot);
+        Some(std::mem::take(&mut entry.state))
+    }
+
+    /// Removes all suspended partitions, and passes the state of each to `removed`.
+    pub fn clear_suspended(&mut self, removed: impl FnMut(T)) {
+        if self.suspended_count > 0 {
+            let slots = (0..).take(self.entries.len());
+            slots.filter_map(|slot| self.remove_suspended(slot, |_| true)).for_each(removed);
+        }
     }
 
     /// Makes the set equal to another full fetch, with all partitions active. Those that it already
@@ -147,6 +202,8 @@ impl<T: Default> FetchSet<T> {
         topic_key: impl Fn(&str, Uuid) -> TopicKey,
         mut removed: impl FnMut(T),
     ) {
+        self.clear_suspended(&mut removed);
+
         // Each listed partition gets a position above this, where it is first listed.
         let previous_order = self.order_next;
         self.apply_listed(body, topic_key, |order, order_next| {
@@ -199,12 +256,25 @@ impl<T: Default> FetchSet<T> {
                     entry.request = request;
                     reorder(&mut entry.order, &mut order_next);
                     self.order_next = order_next;
+                } else if let Some(slot) = slot {
+                    self.resume(slot, request);
                 } else {
                     let slot = self.insert(key.1.clone(), request);
                     self.index.insert(key.clone(), slot);
                 }
             }
         }
+    }
+
+    /// Makes a suspended partition active, at the end of the response order like a new one.
+    fn resume(&mut self, slot: u32, request: FetchPartition) {
+        let entry = &mut self.entries[slot as usize];
+        entry.request = request;
+        entry.status = Status::Active;
+
+        self.suspended_count -= 1;
+        self.active.push(slot);
+        self.move_to_end(slot);
     }
 
     /// Adds an active partition at the end of the response order, and returns its slot.
@@ -236,13 +306,15 @@ impl<T: Default> FetchSet<T> {
         self.entries.clear();
         self.free.clear();
         self.active.clear();
+        self.suspended_count = 0;
         self.index.clear();
     }
 
     /// Activates and returns the partition in `slot`, if there is one.
     pub fn activate(&mut self, slot: u32) -> Option<&mut Entry<T>> {
-        let entry =
-            self.entries.get_mut(slot as usize).filter(|entry| entry.status != Status::Removed)?;
+        let is_in_set =
+            |entry: &&mut Entry<T>| matches!(entry.status, Status::Active | Status::Idle);
+        let entry = self.entries.get_mut(slot as usize).filter(is_in_set)?;
         if std::mem::replace(&mut entry.status, Status::Active) == Status::Idle {
             self.active.push(slot);
         }
@@ -299,7 +371,11 @@ impl<T: Default> FetchSet<T> {
             debug_assert!(slots.iter().all(|slot| self[*slot].status == status), "{status:?}");
         }
 
-        debug_assert!(self.index.is_empty() || self.index.len() == self.count());
+        let suspended = self.entries.iter().filter(|entry| entry.status == Status::Suspended);
+        debug_assert_eq!(self.suspended_count, suspended.count());
+
+        let indexed_count = self.count() + self.suspended_count;
+        debug_assert!(self.index.is_empty() || self.index.len() == indexed_count);
         for ((partition, topic), slot) in &self.index {
             debug_assert_eq!(self[*slot].key(), (topic, *partition));
         }
@@ -383,6 +459,34 @@ mod tests {
         let listed = [(2, 8), (3, 1), (0, 5), (2, 9)];
         assert_eq!(refill(&listed), (vec![(2, 9), (3, 1), (0, 5)], vec![1]));
         assert_eq!(refill(&[(1, 0)]), (vec![(1, 0)], vec![2, 2, 1]));
+    }
+
+    #[test]
+    fn suspended_partition_is_outside_the_set_and_returns_last_with_its_state() {
+        let mut set = FetchSet::<i32>::default();
+        let update = |set: &mut FetchSet<i32>, listed: &[(i32, i64)], forgotten: &[i32]| {
+            let writer = encode(listed, forgotten);
+            let body = FetchRequestView::decode(&mut Reader::new(writer.as_slice()), 13).unwrap();
+            // The state counts the suspensions.
+            set.update_suspending(&body, |_, id| TopicKey::Id(id), |count| Some(count + 1));
+            set.activate_all();
+            active_in_order(set)
+        };
+        update(&mut set, &[(0, 5), (1, 6), (2, 7), (3, 8)], &[]);
+
+        assert_eq!(update(&mut set, &[], &[0, 1, 1, 2]), [(3, 8)]);
+        assert_eq!((set.count(), set.suspended_count()), (1, 3));
+        assert_eq!(set.remove_suspended(3, |_| true), None);
+        assert_eq!(set.remove_suspended(1, |_| false), None);
+        assert_eq!(set.remove_suspended(1, |_| true), Some(1));
+
+        assert_eq!(update(&mut set, &[(0, 9), (1, 9)], &[]), [(3, 8), (0, 9), (1, 9)]);
+        assert_eq!((set[0].state, set[1].state), (1, 0));
+
+        let mut removed = Vec::new();
+        set.clear_suspended(|state| removed.push(state));
+        set.check_invariants();
+        assert_eq!((removed, set.count()), (vec![1], 3));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::fetch::{
-    FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData,
+    FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic, PartitionData,
 };
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -217,7 +217,23 @@ impl Consumer {
             ..FetchRequest::default()
         };
 
-        for cursor in self.cursors.iter_mut().filter(|cursor| !cursor.is_deleted) {
+        // Like a client with buffered records, one fetch in eight forgets every second partition.
+        let is_forgetting = session.is_some_and(|(_, epoch)| epoch % 8 == 3);
+
+        let cursors = self.cursors.iter_mut().filter(|cursor| !cursor.is_deleted);
+        for (index, cursor) in cursors.enumerate() {
+            let topic = &oracle.topics[cursor.tp.topic];
+            let partition = i32::try_from(cursor.tp.partition).expect("few partitions");
+            if is_forgetting && index % 2 == 1 {
+                cursor.reported = None;
+                request.forgotten_topics_data.push(ForgottenTopic {
+                    topic: topic.name.clone(),
+                    topic_id: topic.id,
+                    partitions: vec![partition],
+                });
+                continue;
+            }
+
             // The response's high watermark must cover what is acknowledged by now.
             cursor.acked_end = oracle.partition(cursor.tp).acked_end();
             // An incremental fetch omits the partitions whose position has not changed.
@@ -226,9 +242,8 @@ impl Consumer {
             }
             cursor.reported = Some(cursor.position);
 
-            let topic = &oracle.topics[cursor.tp.topic];
             let part = FetchPartition {
-                partition: i32::try_from(cursor.tp.partition).expect("few partitions"),
+                partition,
                 fetch_offset: cursor.position,
                 partition_max_bytes: self.profile.partition_bytes_max,
                 ..FetchPartition::default()

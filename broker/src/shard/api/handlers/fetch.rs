@@ -147,7 +147,7 @@ impl Handler<'_> {
         let (key, rank) = self.api.fetches.sessions.resume(self.cx.now.mono, id, epoch, by_id)?;
         let subscription = match self.api.requests.get_mut(key) {
             Some(Pending::Fetch(subscription))
-                if subscription.parts.count() + body.partition_count < ITEMS_MAX as usize =>
+                if subscription.used_slots() + body.partition_count < ITEMS_MAX as usize =>
             {
                 subscription
             }
@@ -160,8 +160,13 @@ impl Handler<'_> {
         subscription.unused_at = None;
 
         let image = Arc::clone(&self.cx.image);
-        subscription.parts.update(body, topic_key(&image, by_id), |part| {
-            self.replicas.unwatch(self.cx, part.waiter);
+        subscription.parts.update_suspending(body, topic_key(&image, by_id), |part| {
+            let waiter = part.waiter;
+            let suspended = part.suspend();
+            if suspended.is_none() {
+                self.replicas.unwatch(self.cx, waiter);
+            }
+            suspended
         });
         rank.partitions = subscription.parts.count();
 
@@ -249,6 +254,7 @@ impl Handler<'_> {
         let Requester { client, replica, .. } = fetch.requester;
         // Another requester may get other results, so the idle partitions are read again.
         if subscription.requester.replace(fetch.requester) != Some(fetch.requester) {
+            subscription.parts.clear_suspended(|part| self.replicas.unwatch(self.cx, part.waiter));
             subscription.parts.activate_all();
             if fetch.caches_reads {
                 subscription.drop_cached_reads();

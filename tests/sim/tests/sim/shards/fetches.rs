@@ -4,7 +4,9 @@ use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_io::ShardId;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use millrace_net::messages::fetch::{
+    FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, PartitionData,
+};
 use millrace_net::messages::produce::PartitionProduceData;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
@@ -93,6 +95,8 @@ struct Consumer {
     session: Option<(i32, i32)>,
     /// The partitions whose positions have changed since the latest request.
     changed: Vec<i32>,
+    /// The partitions that the next request removes from the session.
+    forgotten: Vec<i32>,
     fetches: i32,
 }
 
@@ -103,6 +107,7 @@ impl Consumer {
             positions: vec![0; PARTITIONS as usize],
             session: has_session.then_some((0, 0)),
             changed: (0..PARTITIONS).collect(),
+            forgotten: Vec::new(),
             fetches: 0,
         }
     }
@@ -115,8 +120,15 @@ impl Consumer {
 
         let positions = listed.into_iter().map(|index| (index, self.positions[index as usize]));
         let (session_id, session_epoch) = self.session.unwrap_or((0, -1));
-        let request =
-            FetchRequest { session_id, session_epoch, ..full_fetch(positions, max_wait_ms) };
+        let partitions = std::mem::take(&mut self.forgotten);
+        let forgotten =
+            ForgottenTopic { topic: TOPIC.to_owned(), partitions, ..Default::default() };
+        let request = FetchRequest {
+            session_id,
+            session_epoch,
+            forgotten_topics_data: vec![forgotten],
+            ..full_fetch(positions, max_wait_ms)
+        };
         self.link.send(&mut machine.world, &request, VERSION);
     }
 
@@ -148,6 +160,14 @@ impl Consumer {
     fn poll(&mut self, machine: &mut Machine) -> Vec<PartitionData> {
         self.send(machine, 0);
         self.receive(machine)
+    }
+
+    /// Polls a session with only the last partition, and lists the others again in the next request.
+    fn poll_without_most(&mut self, machine: &mut Machine) -> Vec<PartitionData> {
+        self.forgotten = (0..PARTITIONS - 1).collect();
+        let partitions = self.poll(machine);
+        self.changed = (0..PARTITIONS).collect();
+        partitions
     }
 }
 
@@ -210,6 +230,73 @@ fn a_write_to_all_partitions_and_its_fetches_cost_at_most_256_messages() {
     for has_session in [false, true] {
         assert!(messages_per_step(has_session, |_| (0..PARTITIONS).collect()) <= 256);
     }
+}
+
+#[test]
+fn unchanged_partitions_leave_a_session_and_return_without_messages() {
+    let mut machine = start(MANY_SHARDS, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let mut consumer = Consumer::new(&mut machine, true);
+    consumer.poll(&mut machine);
+
+    // The minimum leaves out periodic work.
+    let costs = (0..5).map(|_| {
+        let before = machine.message_batches;
+        assert_eq!(consumer.poll_without_most(&mut machine), []);
+        // As in Kafka, the client receives the offsets of each partition that it adds.
+        assert_eq!(consumer.poll(&mut machine).len(), PARTITIONS as usize - 1);
+        machine.message_batches - before
+    });
+    assert_eq!(costs.min(), Some(0));
+}
+
+#[test]
+fn partition_that_changes_outside_its_session_returns_with_the_new_records() {
+    for delay_ms in [0, 100] {
+        let mut machine = start(8, &[]);
+        create_topic(&mut machine, TOPIC, PARTITIONS);
+        let mut producer = connect(&mut machine, 1);
+        let mut consumer = Consumer::new(&mut machine, true);
+        consumer.poll(&mut machine);
+
+        for step in 0..32 {
+            consumer.poll_without_most(&mut machine);
+            let until = machine.world.time() + delay_ms * MS;
+            for owner in (0..8).map(ShardId) {
+                machine.world.delay_messages(owner, CONSUMER_SHARD, until);
+            }
+
+            produce(&mut machine, &mut producer, &[step / 4]);
+            consumer.poll(&mut machine);
+            assert_eq!(consumer.positions.iter().sum::<i64>(), i64::from(step) + 1);
+        }
+    }
+}
+
+#[test]
+fn forgotten_partitions_are_not_served_and_their_waiters_end() {
+    let mut machine = start(8, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let mut producer = connect(&mut machine, 1);
+    let mut consumer = Consumer::new(&mut machine, true);
+    consumer.poll(&mut machine);
+    consumer.poll_without_most(&mut machine);
+    let waiters = |machine: &mut Machine| {
+        run_for(machine, 10);
+        machine.total(|counters| counters.fetch_waiters.get())
+    };
+
+    // Each shard has 8 partitions, so 7 of the first 8 belong to other shards.
+    let before = waiters(&mut machine);
+    produce(&mut machine, &mut producer, &(0..8).collect::<Vec<_>>());
+    assert_eq!(waiters(&mut machine), before - 7);
+    consumer.changed.clear();
+    assert_eq!(consumer.poll(&mut machine), []);
+
+    let (session_id, _) = consumer.session.unwrap();
+    let close = FetchRequest { session_id, ..full_fetch([], 0) };
+    call(&mut machine, &mut consumer.link, &close, VERSION);
+    assert_eq!(waiters(&mut machine), 0);
 }
 
 #[test]

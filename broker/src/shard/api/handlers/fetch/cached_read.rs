@@ -55,6 +55,17 @@ const fn may_diverge(read: &PartitionRead) -> bool {
     read.last_fetched_epoch >= 0 && read.last_fetched_epoch != read.current_leader_epoch
 }
 
+impl Part {
+    /// Returns the state to keep for a partition that its client forgets, if it has a cached read.
+    ///
+    /// A client forgets a partition while it has buffered records, and lists it again soon after.
+    pub(super) fn suspend(self) -> Option<Self> {
+        let mut cached = self.cached?;
+        cached.done = cached.done.without_records();
+        Some(Self { waiter: Some(self.waiter?), cached: Some(cached), ..Self::default() })
+    }
+}
+
 impl Fetch {
     /// Returns whether the reads of a partition are cached. A request with a log start offset may be a
     /// mirror's, whose response also depends on the progress of compaction.

@@ -211,6 +211,11 @@ impl Subscription {
         self.fetch.as_ref().map_or(self.unused_at, |fetch| fetch.deadline)
     }
 
+    /// Returns the number of slots that new partitions cannot take.
+    pub(super) const fn used_slots(&self) -> usize {
+        self.parts.count() + self.parts.suspended_count()
+    }
+
     /// Ensures that the timer expires by the deadline. An earlier timer is kept, because nearly
     /// every fetch of a busy session would cancel it and set a later one.
     #[inline]
@@ -287,7 +292,12 @@ impl Subscription {
 
     /// Handles a change of a partition, which has consumed `waiter`.
     pub(super) fn on_woken(&mut self, cx: &mut Context, key: Key, slot: u32, waiter: WaiterRef) {
-        let Some(Entry { state: part, .. }) = self.parts.activate(slot) else { return };
+        let Some(Entry { state: part, .. }) = self.parts.activate(slot) else {
+            // A suspended partition is kept only while its waiter shows that it is unchanged.
+            self.parts.remove_suspended(slot, |part| part.waiter == Some(waiter));
+            return;
+        };
+
         part.waiter.take_if(|own| *own == waiter);
         part.cached = None;
         part.is_stale = true;

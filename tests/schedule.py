@@ -7,7 +7,7 @@ import signal
 import subprocess
 import tempfile
 import unittest
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 SCRIPTS = Path(__file__).resolve().parents[1] / ".ci"
@@ -61,9 +61,10 @@ class ScheduleTest(unittest.TestCase):
         with subprocess.Popen(command, process_group=0, **pipes, **self.options(variables)) as process:
             try:
                 self.assertIn("hanging\n", process.stdout)
-                yield
+                yield process
             finally:
-                os.killpg(process.pid, signal.SIGTERM)
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGTERM)
 
     def status(self, *parts):
         status = self.soak("--status", *parts)
@@ -120,6 +121,24 @@ class ScheduleTest(unittest.TestCase):
             with self.hanging_soak("cli", FAILING=failing, HANGING="cli.sh kafka"):
                 pass
             self.assertEqual(self.status("cli"), [result])
+
+    def test_a_signal_to_the_script_alone_ends_its_check(self):
+        for hanging in "cargo build", "cli.sh kafka":
+            with self.hanging_soak("cli", HANGING=hanging) as process:
+                process.terminate()
+                # The output ends only when no process of the run is left.
+                process.communicate(timeout=60)
+            self.assertEqual(self.status("cli"), ["not-run"])
+
+    def test_a_failing_mode_fails_the_seeds_and_ends_no_other_mode(self):
+        simulator = self.root / "target/sim/millrace-sim"
+        simulator.parent.mkdir(parents=True)
+        simulator.write_text('#!/bin/sh\necho "$*"\n[ "$1 $4" != "--all $FAILING_MODE" ]\n')
+        simulator.chmod(0o755)
+
+        for mode, result in ("", "passed"), ("--broker", "failed"):
+            output = self.soak("seeds", FAILING_MODE=mode).stdout
+            self.assertEqual((output.count(": --all "), self.status("seeds")), (20, [result]))
 
     def test_a_hanging_part_runs_last_the_next_time(self):
         with self.hanging_soak("--within", "600", *PARTS, HANGING="run.sh --test"):

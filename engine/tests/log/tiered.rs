@@ -1,6 +1,6 @@
 //! Tests of the start of a tiered log, which its first segment does not show.
 
-use millrace_engine::{LogConfig, Offset, Opening, TierConfig};
+use millrace_engine::{LogConfig, Offset, Opening, TierConfig, TierEnd};
 use millrace_io::{Completion, IoError, IoErrorKind, Op};
 
 use super::TIMESTAMP;
@@ -120,4 +120,46 @@ fn a_start_marker_replaces_the_one_from_before_a_restart() {
 
     rig.advance_log_start(119).unwrap();
     assert_eq!(rig.names_ending_with(".start"), [rig.segment_names()[0].replace(".log", ".start")]);
+}
+
+#[test]
+fn first_segment_that_is_removed_after_a_crash_is_lost() {
+    let mut rig = tiered(&small_segments());
+    let checkpoint = Some(rig.log.checkpoint());
+    rig.kill();
+    let first = rig.segment_names().remove(0);
+    rig.remove(&first);
+
+    let report = rig.reopen(Opening { checkpoint, guards_start: true, ..Opening::default() });
+    assert_eq!(report.losses.iter().map(|loss| loss.base).collect::<Vec<_>>(), [Offset(0)]);
+}
+
+#[test]
+fn crash_at_any_step_of_a_skip_to_the_end_of_the_tier_is_no_loss() {
+    for crash in [Rig::kill, Rig::lose_power] {
+        for turns in 0.. {
+            let mut rig = tiered(&small_segments());
+            let checkpoint = rig.close();
+            rig.kill();
+            let opening =
+                Opening { checkpoint: Some(checkpoint), guards_start: true, ..Opening::default() };
+            rig.reopen(opening.clone());
+
+            let end = TierEnd {
+                offset: Offset(500),
+                log_start: Offset(0),
+                epochs: rig.log.epochs().clone(),
+                producers: rig.log.checkpoint().producers.to_vec().into(),
+            };
+            rig.log.rebase_on(end, &mut rig.ops);
+            let is_done = !(0..turns).all(|_| rig.run_turn());
+            crash(&mut rig);
+
+            assert_eq!(rig.reopen(opening).losses, [], "after {turns} turns");
+            if is_done {
+                assert_eq!(rig.log.local_start_offset(), Offset(500));
+                break;
+            }
+        }
+    }
 }

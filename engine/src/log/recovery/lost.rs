@@ -95,8 +95,8 @@ impl Recovery {
 
     /// Returns the rule that decides whether missing first segments are a loss.
     fn start_rule(&self, log: &Log) -> StartRule {
-        // A tiered log removes its first segments before their indexes when it skips ahead.
-        let is_ambiguous = self.is_tiered && !self.previous.inventory.is_exact;
+        // A tiered log that skips ahead leaves no `.deleted` files, and may have done so since.
+        let may_have_skipped = self.is_tiered && !self.previous.inventory.is_exact;
         // With this delay, a checkpoint records a deletion before the `.deleted` files are gone.
         let keeps_deleted = log.spec.config.file_delete_delay_ms >= DELETED_NAME_MS;
         // Other replicas could follow this log's start. It therefore keeps the names of its
@@ -104,8 +104,10 @@ impl Recovery {
         let has_other_copies =
             self.opening.other_replicas != OtherReplicas::None && !log.spec.config.cleanup_compact;
 
-        if !self.opening.guards_start || is_ambiguous {
+        if !self.opening.guards_start {
             StartRule::Removable
+        } else if may_have_skipped {
+            StartRule::Guarded
         } else if has_other_copies || keeps_deleted && self.opening.is_same_boot {
             StartRule::Strict
         } else {

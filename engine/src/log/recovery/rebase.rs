@@ -7,11 +7,12 @@
 use bytes::Bytes;
 use millrace_io::{DirEntry, IoError, IoErrorKind, Op};
 
+use crate::Offset;
 use crate::checkpoint_file::{LEADER_EPOCH_FILE, write_epochs};
 use crate::log::Log;
 use crate::log::recovery::changes::logs;
 use crate::log::recovery::state::{Failure, Prepared, Progress, Recovery, Stage, Step};
-use crate::segment::{SNAPSHOT_SUFFIX, file_name, log_name, parse_file_name};
+use crate::segment::{SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, file_name, log_name, parse_file_name};
 
 impl Recovery {
     /// Starts the next step and returns true, if one is left. The directory is then listed again.
@@ -37,13 +38,13 @@ impl Recovery {
                 content,
             });
         } else {
-            // The old segments are removed one per step, and then all their other files at once.
+            // The old segments are removed one after another, and then all their other files at once.
             let oldest =
                 logs(entries).next().map(|(base, _)| base).filter(|base| *base < tier.offset);
             let is_old =
                 |name: &String| parse_file_name(name).is_some_and(|(base, _)| base < tier.offset);
             let names: Vec<String> = match oldest {
-                Some(base) => vec![log_name(base)],
+                Some(base) => vec![first_to_remove(base, entries)],
                 None => entries.iter().map(|entry| entry.name.clone()).filter(is_old).collect(),
             };
             if names.is_empty() {
@@ -59,6 +60,13 @@ impl Recovery {
         prepared.rebase_steps += 1;
         true
     }
+}
+
+/// Returns the name of a segment's time index, or else of its data. Recovery takes indexes without
+/// data for a lost segment.
+fn first_to_remove(base: Offset, entries: &[DirEntry]) -> String {
+    let time_index = file_name(base, TIME_INDEX_SUFFIX);
+    if entries.iter().any(|entry| entry.name == time_index) { time_index } else { log_name(base) }
 }
 
 /// Handles the result of a step. A full disk only delays the log.

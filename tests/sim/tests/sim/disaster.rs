@@ -50,3 +50,9 @@ fn share_coordinator_that_learns_late_of_a_loss_forgets_no_confirmed_record() {
         assert_eq!(millrace_sim::cluster::disaster::late_loss::play(seed), Ok(()), "seed {seed}");
     }
 }
+
+/// The segment is not yet in the tier, and the replica leads again at once.
+#[test]
+fn tiered_replica_that_loses_its_first_segment_in_a_crash_is_repaired() {
+    assert_eq!(play(1_799_145_782_327_677, Plant::None, None).0.violation, None);
+}

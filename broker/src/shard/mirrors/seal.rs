@@ -6,12 +6,11 @@
 //!
 //! Each step begins when the ISR has confirmed the previous one. A new leader starts over.
 
-use std::ops::Range;
-
 use millrace_engine::{
     EndTxn, Offset, ProducerId, ProducerRules, ProducerStamp, TxnOutcome, ValidatedBatch,
     end_txn_batch,
 };
+use millrace_mirror::Mirror;
 use tracing::warn;
 
 use crate::logging::target;
@@ -29,15 +28,14 @@ impl Seal {
     /// Prepares a log for its promotion: it aborts the open transactions, and then appends a marker
     /// that resets the producers if that is needed.
     ///
-    /// A call takes one step, and returns true if none is left. The log must reach `gap_end`, and
-    /// `reserved_ids` are the producer ids that this cluster never assigns.
+    /// A call takes one step, and returns true if none is left. The log must reach `gap_end`.
     pub(super) fn advance(
         &mut self,
         env: &mut Env<'_>,
         topic: &str,
         id: PartitionId,
         gap_end: i64,
-        reserved_ids: &Range<i64>,
+        mirror: &Mirror,
     ) -> bool {
         let Some(log) = env.replicas.mirrored_log(id) else { return false };
         if !env.replicas.is_end_confirmed(env.cx, id) {
@@ -68,9 +66,13 @@ impl Seal {
         let mut markers: Vec<_> = aborts.collect();
 
         if markers.is_empty() {
+            // This cluster never assigns the reserved ids.
+            let reserved_ids = &mirror.reserved_producer_ids;
+            // After a forced promotion, a replica with records may replace an empty leader.
+            let may_have_records = end > 0 || mirror.is_forced;
             // Another replica may know producers that this one has expired or never seen. Any id
             // that this cluster assigned before the mirror may therefore be one of the source's.
-            let may_collide = reserved_ids.start > 0 && end > 0 && self.reset_end == 0
+            let may_collide = reserved_ids.start > 0 && may_have_records && self.reset_end == 0
                 || log.producers().iter().any(|(producer, _)| !reserved_ids.contains(&producer.0));
             if !may_collide && end >= gap_end.max(self.reset_end) {
                 return true;

@@ -264,14 +264,13 @@ impl Task {
                 progress.error.clone_from(&self.source.error);
             }
 
-            let reserved_ids = &self.mirror.reserved_producer_ids;
             if self.mirror.state == State::Promoting
                 && partition.seal.advance(
                     env,
                     &partition.topic,
                     partition.id,
                     partition.gap_end,
-                    reserved_ids,
+                    &self.mirror,
                 )
             {
                 progress.stage = Stage::Sealed;

@@ -119,6 +119,12 @@ fn a_mirror_has_the_sources_batches_and_offsets_after_its_promotion() {
     assert!(records > 10 * SEEDS, "the sources had only {records} records");
 }
 
+/// A forced promotion finds an empty leader, and a replica with a record of the same producer id returns.
+#[test]
+fn new_producer_is_not_taken_for_one_of_the_source_after_a_forced_promotion() {
+    assert_eq!(millrace_sim::cluster::mirror::play(1_799_145_782_328_893, None).violation, None);
+}
+
 /// The leadership moves away and back while the follower's fetch session continues.
 #[test]
 fn a_follower_learns_the_high_watermark_again_in_a_new_epoch() {

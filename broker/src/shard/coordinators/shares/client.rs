@@ -41,7 +41,7 @@ const BACKOFF_MS_MAX: u64 = 250;
 /// The minimum interval between requests to create a topic, ms.
 const CREATION_MS: u64 = 500;
 /// The most calls that are in flight to one broker.
-const SENT_MAX: usize = 1024;
+pub(super) const SENT_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) enum Payload {

@@ -18,6 +18,8 @@ use millrace_replication::loss::Losses;
 use millrace_share::{ShareKey, StateApi, StateRequest};
 use millrace_wire::{PartitionId, Reader, WireError, Writer};
 
+use super::client::SENT_MAX;
+
 /// The last loss of some partitions, as the first timestamp after it. Each loss increases that.
 #[derive(Debug, Default)]
 pub(crate) struct KnownLosses(BTreeMap<PartitionId, i64>);
@@ -64,8 +66,8 @@ impl<R: Message> Message for WithKnownLosses<R> {
 
     fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         let body = R::decode(reader, version)?;
-        // As in Kafka, other trailing bytes are no error.
-        let losses = std::iter::from_fn(|| decode_loss(reader).ok()).collect();
+        // As in Kafka, other trailing bytes are no error. No broker names more losses than calls.
+        let losses = std::iter::from_fn(|| decode_loss(reader).ok()).take(SENT_MAX).collect();
         Ok(Self { body, losses: KnownLosses(losses) })
     }
 

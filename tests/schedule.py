@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import time
 import unittest
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -125,6 +126,9 @@ class ScheduleTest(unittest.TestCase):
     def test_a_signal_to_the_script_alone_ends_its_check(self):
         for hanging in "cargo build", "cli.sh kafka":
             with self.hanging_soak("cli", HANGING=hanging) as process:
+                # Bash defers a signal that arrives between starting a command and waiting for it.
+                while Path(f"/proc/{process.pid}/stat").read_text().split()[2] != "S":
+                    time.sleep(0.01)
                 process.terminate()
                 # The output ends only when no process of the run is left.
                 process.communicate(timeout=60)

@@ -167,10 +167,12 @@ fn records_are_sent_again_until_the_client_advances_or_forgets_the_partition() {
     }
 
     assert_eq!(session.forget(&[1, 2]).fetch(0), []);
-    await_waiters(&broker, 1);
+    // A forgotten partition of another shard keeps its waiter until it changes.
+    produce(&mut admin, 1);
     produce(&mut admin, 2);
+    await_waiters(&broker, 1);
     assert_eq!(session.fetch(0), []);
-    assert_eq!(served(&session.seek(2, 0).seek(1, 1).fetch(0)), [2]);
+    assert_eq!(served(&session.seek(2, 0).seek(1, 2).fetch(0)), [2]);
 
     // An idle partition can be rewound.
     assert_eq!(served(&session.seek(2, 1).seek(1, 0).fetch(0)), [1]);

@@ -149,7 +149,7 @@ fn crash_at_any_step_of_a_skip_to_the_end_of_the_tier_is_no_loss() {
                 offset: Offset(500),
                 log_start: Offset(0),
                 epochs: rig.log.epochs().clone(),
-                producers: rig.log.checkpoint().producers.to_vec().into(),
+                producers: rig.log.checkpoint().producers.into(),
             };
             rig.log.rebase_on(end, &mut rig.ops);
             let is_done = !(0..turns).all(|_| rig.run_turn());

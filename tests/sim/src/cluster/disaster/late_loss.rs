@@ -18,7 +18,7 @@ use crate::cluster::{MS, Plant, SECOND};
 const STATE_TOPIC: Topic = "__share_group_state";
 
 /// Runs the scenario. It is a violation if a confirmed record is delivered again.
-pub fn play(seed: u64) -> Result<(), String> {
+pub fn play(seed: u64) -> Checked {
     let mut site = Site::new(seed, 3, Plant::None, false);
     site.nodes_mut().iter_mut().for_each(|node| node.has_default_timeouts = true);
     site.await_health()?;

@@ -7,6 +7,7 @@
 # The second form limits each device to that rate and to 3,000 IOPS, like a cloud volume, and runs fio and then the
 # benchmark on it. It needs fio, cgroup v1 and 16 GiB, but no recent kernel. FILESYSTEMS (default "xfs ext4") selects
 # the filesystems, and MILLRACE_BENCH the program.
+# Each measurement replaces the files of --json, --html and --hdr-log, and keeps a copy such as results-xfs.json.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
@@ -21,8 +22,37 @@ write_continuously() {
     done
 }
 
+# result_files OPTION...: prints the files to which these options make the benchmark write.
+result_files() {
+    while [ $# -gt 0 ]; do
+        case $1 in
+            --json | --html | --hdr-log) printf '%s\n' "${2:-}" ;;
+            --json=* | --html=* | --hdr-log=*) printf '%s\n' "${1#*=}" ;;
+        esac
+        shift
+    done
+}
+
+# benchmark LABEL COMMAND...: runs the command, and copies each file that it has written to a name with the label.
 # A row without enough valid runs says so in its table, and the other rows are still measured.
-measure() { "$here/table.sh" --target millrace --replicas 1 --workload no-linger --dir "$@" || status=1; }
+benchmark() {
+    local label=$1 file stem
+    shift
+    touch "$work/started"
+    "$@" || status=1
+
+    while IFS= read -r file; do
+        [[ -f $file && -s $file && $file -nt $work/started && $file != /dev/* ]] || continue
+        stem=$file
+        [[ ${file##*/} != *.* ]] || stem=${file%.*}
+        cp -- "$file" "$stem-$label${file#"$stem"}"
+    done < <(result_files "$@")
+}
+
+# measure LABEL OPTION...
+measure() {
+    benchmark "$1" "$here/table.sh" --target millrace --replicas 1 --workload no-linger --dir "$work/mount" "${@:2}"
+}
 
 # throttle BYTES_PER_S IOPS: 0 removes a limit. Writeback belongs to the root group in cgroup v1.
 throttle() {
@@ -40,7 +70,7 @@ measure_volume() {
 
     fio --name=sequential --directory="$work/mount" --rw=write --bs=1M --direct=1 --ioengine=libaio --iodepth=8 \
         --size=4G --runtime=4 --unlink=1 | grep 'WRITE:'
-    "${MILLRACE_BENCH:-$here/../target/release/millrace-bench}" run --dir "$work/mount" "$@" || status=1
+    benchmark "$filesystem" "${MILLRACE_BENCH:-$here/../target/release/millrace-bench}" run --dir "$work/mount" "$@"
 }
 
 clean_up() {
@@ -93,14 +123,14 @@ for filesystem in ${FILESYSTEMS:-xfs ext4}; do
         clean_up
         continue
     fi
-    measure "$work/mount" "$@"
+    measure "$filesystem" "$@"
 
     echo "## $filesystem under dirty-page pressure"
     echo $((64 << 20)) >"$limits/max_bytes"
     echo 1 >"$limits/strict_limit"
     touch "$work/mount/pressure"
     chrt --idle 0 bash -c "$(declare -f write_continuously); write_continuously \"\$0\"" "$work/mount" &
-    measure "$work/mount" "$@"
+    measure "$filesystem-pressure" "$@"
 
     clean_up
 done

@@ -193,7 +193,7 @@ def retention_under_a_constant_load_moves_nothing(cluster: Cluster) -> None:
     value = bytes((1 << 20) // segment_records)
     cluster.settings |= {
         "millrace.balancer.interval.ms": 1000, "log.flush.start.offset.checkpoint.interval.ms": 250,
-        "log.retention.check.interval.ms": 500, "log.initial.task.delay.ms": 0, "millrace.balancer.mode": "on",
+        "log.retention.check.interval.ms": 500, "log.initial.task.delay.ms": 0, "millrace.balancer.mode": "off",
         "broker.session.timeout.ms": 9000, "replica.lag.time.max.ms": 10_000}
     nodes = [cluster.add(shards=1) for _ in range(5)]
     placement = [[nodes[(first + step) % 5] for step in range(3)] for first in range(20)]
@@ -204,6 +204,10 @@ def retention_under_a_constant_load_moves_nothing(cluster: Cluster) -> None:
     for index, replicas in enumerate(placement):
         for _ in range(segment_records * (3 if nodes[0] in replicas else 2) // 2):
             producer.produce("t", value, partition=index)
+    cluster.checks.equal("the unacknowledged records", producer.flush(60), 0)
+
+    # That load was uneven, so a balancer that had measured it would be right to move replicas.
+    cluster.do("config", "set", "--broker", "all", "millrace.balancer.mode=on")
 
     active_rounds = 0
     for _ in range(6 * segment_records):

@@ -28,6 +28,31 @@ coordinators() {
     soon "it is led by $2" "Partition: 3.*Leader: $2" kafka-topics "${kafka[@]}" --describe --topic "$1"
 }
 
+# start_writer ID: starts to write 2,500 records in transactions, and waits for the first transaction.
+start_writer() {
+    "$here/kafka/tool.sh" kafka-producer-perf-test --topic exact --num-records 2500 --record-size 100 --throughput 400 \
+        --transactional-id "$1" --transaction-duration-ms 200 \
+        --producer-props "bootstrap.servers=${kafka[1]},${millrace[1]}" >"$work/transactions" 2>&1 &
+    writer=$!
+    soon "there are some" "^$1[[:space:]].*(Ongoing|Complete|Prepare)" kafka-transactions "${millrace[@]}" list
+}
+# pause_in_transaction ID: stops the writer while it has an open transaction.
+pause_in_transaction() {
+    local open="^$1[[:space:]].*Ongoing"
+    for _ in $(seq 60); do
+        kill -CONT "$writer"
+        sleep 0.05
+        kill -STOP "$writer"
+        tool kafka-transactions "${millrace[@]}" list && grep -Eq "$open" "$work/out" && break
+    done
+    said "$open"
+}
+await_writer() {
+    wait "$writer"
+    steps=$((steps + 1))
+    grep -q "^2500 records sent" "$work/transactions" || { tail -5 "$work/transactions" >"$work/out"; wrong "the writer failed"; }
+}
+
 # thin_write NAME BROKER: a write to the topic is refused, for want of replicas.
 thin_write() {
     refused "$1" "NotEnoughReplicas|TimeoutException" kafka-producer-perf-test --topic thin --num-records 1 \
@@ -69,16 +94,17 @@ committed "and takes more, too" 200
 
 echo "$SECONDS s: coordinators move under transactions"
 # https://github.com/twmb/franz-go/issues/451 : a partition is stuck in a transaction that no coordinator knows any more.
-"$here/kafka/tool.sh" kafka-producer-perf-test --topic exact --num-records 5000 --record-size 100 --throughput 400 \
-    --transactional-id exact --transaction-duration-ms 200 \
-    --producer-props "bootstrap.servers=${kafka[1]},${millrace[1]}" >"$work/transactions" 2>&1 &
-writer=$!
-soon "there are some" "^exact .*(Ongoing|Complete|Prepare)" kafka-transactions "${millrace[@]}" list
+start_writer inward
+# A deposed Kafka coordinator rejects the commit of a transaction that began at its successor with the fatal
+# INVALID_TXN_STATE. The writer therefore pauses until Kafka has resigned. Millrace confirms its leadership first.
+pause_in_transaction inward
 coordinators __transaction_state 13
+gone "Kafka has resigned" "^inward[[:space:]]+1[12][[:space:]]" kafka-transactions "${millrace[@]}" list
+kill -CONT "$writer"
+await_writer
+start_writer outward
 coordinators __transaction_state 12
-wait "$writer"
-steps=$((steps + 1))
-grep -q "^5000 records sent" "$work/transactions" || { tail -5 "$work/transactions" >"$work/out"; wrong "the writer failed"; }
+await_writer
 check "each is there once, committed" "Processed a total of 5000 messages" kafka-console-consumer "${kafka[@]}" --topic exact \
     --from-beginning --isolation-level read_committed --timeout-ms 10000
 

@@ -52,7 +52,7 @@ stop_node_behind_a_change() {
 
 # replace ID LEADER: its disk is lost; it gets a snapshot, and its vote again.
 replace() {
-    local lost
+    local lost expect=check
     lost=$(directory "$1")
     stop_node "$1" KILL
     rm -rf "$work/$1/logs"
@@ -62,7 +62,9 @@ replace() {
     [ ! -s "$work/$1/logs/__cluster_metadata-0/00000000000000000000.log" ] || wrong "$1 got no snapshot"
     check "the lost disk's vote goes" "Removed" kafka-metadata-quorum "$(at "$2")" remove-controller \
         --controller-id "$1" --controller-directory-id="$lost"
-    check "the new one gets one" "Added controller $1" kafka-metadata-quorum "$(at "$2")" \
+    # Kafka refuses a voter while it backs off from connections that failed during the outage.
+    [[ " $MILLRACE_CONTROLLERS " == *" $2 "* ]] || expect=soon
+    "$expect" "the new one gets one" "Added controller $1" kafka-metadata-quorum "$(at "$2")" \
         --command-config "$work/$1/server.properties" add-controller
     status "$1 votes" "CurrentVoters:.*$(directory "$1")"
 }

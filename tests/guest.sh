@@ -19,7 +19,7 @@ kernel=$1 test=$(realpath "$2")
 shift 2
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-mkdir -p "$work"/root/{bin,tools,dev,proc,sys,tmp,modules}
+mkdir -p "$work"/root/{bin,tools,dev,proc,sys,tmp,mnt,modules}
 # add_program FILE PATH: copies a program to this path in the guest, with its libraries.
 add_program() {
     install -Ds "$1" "$work/root$2"
@@ -57,7 +57,8 @@ cat >"$work/root/init" <<INIT
 /bin/busybox --install -s /bin
 mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 for module in /modules/*; do [ ! -e \$module ] || insmod \$module; done
-[ ! -e /dev/vda ] || mount -t ext4 -o noinit_itable /dev/vda /tmp || exit
+# The disk would hide the programs of a checkout below /tmp.
+[ ! -e /dev/vda ] || { mount -t ext4 -o noinit_itable /dev/vda /mnt && cp -a /tmp/. /mnt && mount -o move /mnt /tmp; } || exit
 mount -t cgroup2 cgroup /sys/fs/cgroup && cd /sys/fs/cgroup && echo +cpu +io +memory +pids >cgroup.subtree_control &&
     mkdir test && echo 0 >test/cgroup.procs && cd / || exit
 ip link set lo up

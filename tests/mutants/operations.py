@@ -76,7 +76,7 @@ MUTANTS = [
     Mutant("deposed-fences", "a deposed transaction coordinator fences a newer epoch",
            "replication/transactions/src/lib.rs",
            "if self.config.is_replicated &&", "if self.config.is_replicated && !@ &&",
-           situation=("disruptions", "a_deposed_coordinator_does_not_fence_a_newer_epoch")),
+           test=("millrace_transactions", "only_a_coordinator_that_can_commit_refuses_a_producer")),
     Mutant("second-load", "a second load replaces the states of transactions",
            "replication/transactions/src/lib.rs",
            "if self.is_loaded || reader", "if self.is_loaded && !@ || reader",

@@ -32,6 +32,7 @@ use bytes::Bytes;
 use millrace_io::{BufferPool, FileRef, IoError, IoErrorKind, Mono, Token, Work};
 
 use crate::files::{self, FileHandle, handle, slices};
+use crate::memory_release::MemoryRelease;
 use crate::waker::{Inbox, JobResult, Outcome};
 use crate::{containment, sys};
 
@@ -275,6 +276,7 @@ impl Shared {
         // preemptible thread. Otherwise a burst of handshakes would raise its own priority.
         let mut free_since = Mono(0);
         let mut has_idle_time = false;
+        let mut release = MemoryRelease::default();
         let mut queue = self.lock();
         loop {
             if queue.is_closing {
@@ -283,7 +285,7 @@ impl Shared {
                 return;
             }
             if !queue.can_start() {
-                queue = self.wait(lane, queue);
+                queue = release.wait(self.job_queued(lane), &self.queue, queue);
                 continue;
             }
             if queue.lane() != lane {
@@ -314,6 +316,7 @@ impl Shared {
             }
 
             let is_starved = self.run_job(lane, job, free_since);
+            release.schedule();
             if lane == Lane::Preemptible && !is_starved {
                 free_since = sys::mono();
                 // Yielding makes a shard on this CPU wait for one handshake instead of a whole time
@@ -378,10 +381,6 @@ impl Shared {
 
     const fn job_queued(&self, lane: Lane) -> &Condvar {
         &self.job_queued[lane as usize]
-    }
-
-    fn wait<'a>(&self, lane: Lane, queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
-        self.job_queued(lane).wait(queue).unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a job, and returns whether the thread was starved of CPU time. The job's wait before

@@ -17,20 +17,16 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_io::spare::Spare as _;
-use millrace_io::{BufferPool, Details, FileRef, Mono, OpenMode, SocketId, Token};
+use millrace_io::{BufferPool, Details, FileRef, OpenMode, SocketId, Token};
 
 use crate::device::Device;
 use crate::files::{self, handle};
+use crate::memory_release::MemoryRelease;
 use crate::waker::{Inbox, JobResult, Outcome};
 use crate::{clock, sys};
-
-/// A thread returns its free memory this many milliseconds after it has listed a directory. The
-/// listing of a long log has megabytes, which stay with the thread after the shard has freed them.
-const RELEASE_DELAY_MS: u64 = 5_000;
 
 /// The most queued closes that an open may overtake. The broker counts their descriptors as free,
 /// so they come out of its reserve.
@@ -210,7 +206,7 @@ impl FilePool {
     /// Runs jobs on the calling thread until the pool is closed and has none left for it.
     pub(crate) fn run(self: Arc<Self>) {
         let syncs_max = self.shared_threads * 3 / 4;
-        let mut release_at = None;
+        let mut release = MemoryRelease::default();
         let mut queue = self.lock();
         loop {
             let may_share = queue.shared_running < self.shared_threads;
@@ -251,8 +247,9 @@ impl FilePool {
             } else if may_share && let Some(job) = queue.ordinary.pop_front() {
                 let is_listing = matches!(job.task, Task::List(..));
                 queue = self.run_shared(queue, || self.run_job(job));
+                // The listing of a long log has megabytes.
                 if is_listing {
-                    release_at = Some(clock::mono().plus_ms(RELEASE_DELAY_MS));
+                    release.schedule();
                 }
             } else if queue.closing {
                 return;
@@ -262,34 +259,9 @@ impl FilePool {
                 queue.syncs.release_spare();
                 queue.cold.release_spare();
                 queue.closes.release_spare();
-                queue = self.wait(queue, &mut release_at);
+                queue = release.wait(&self.work, &self.queue, queue);
             }
         }
-    }
-
-    /// Waits for work, or returns the thread's free memory to the kernel if that is due.
-    fn wait<'a>(
-        &'a self,
-        queue: MutexGuard<'a, Queue>,
-        release_at: &mut Option<Mono>,
-    ) -> MutexGuard<'a, Queue> {
-        let Some(deadline) = *release_at else {
-            return self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
-        };
-        let now = clock::mono();
-        if now < deadline {
-            let timeout = Duration::from_nanos(deadline.since(now));
-            return self
-                .work
-                .wait_timeout(queue, timeout)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
-        }
-
-        *release_at = None;
-        drop(queue);
-        sys::release_free_memory();
-        self.lock()
     }
 
     /// Runs a job that is not urgent, without the lock.

@@ -38,6 +38,7 @@ mod handoff;
 mod helpers;
 mod lock;
 mod low_mark;
+mod memory_release;
 mod mesh;
 mod monitor;
 mod parking;

@@ -124,6 +124,9 @@ impl Collector {
                 self.read_gauge(second, watch.as_deref(), sample.used);
                 machine = next;
                 second = (now - self.start_ns) / SECOND_NS + 1;
+
+                // Sampling can take seconds on a busy machine, in which buckets queue up.
+                buckets.try_iter().for_each(|bucket| self.merge(bucket));
                 // The latest second stays open for threads that have not reported it yet.
                 self.close(second.saturating_sub(SECONDS_OPEN), on_second);
             }
@@ -227,7 +230,12 @@ impl Collector {
                 seconds: self.load_s,
                 is_warmup,
             });
-            self.seconds.push(second);
+
+            // A thread that was silent for too long reports a second that is complete already.
+            match self.seconds.binary_search_by_key(&second.second, |known| known.second) {
+                Ok(index) => self.seconds[index].add(&second),
+                Err(index) => self.seconds.insert(index, second),
+            }
         }
     }
 
@@ -424,6 +432,46 @@ mod tests {
             assert!((rates.acknowledged_bytes - 100.0 * expected).abs() < 1e-6, "{case}");
             assert!((rates.target_cpus.unwrap() - 0.5).abs() < 1e-6, "{case}: {rates:?}");
         }
+    }
+
+    fn bucket_of(thread: usize, second: u64, latency_ns: u64) -> Bucket {
+        let mut bucket = Bucket::new(thread, second);
+        bucket.counts.acknowledged = 1;
+        bucket.publish.record(latency_ns).unwrap();
+        bucket
+    }
+
+    #[test]
+    fn a_delayed_collector_reports_each_second_once() {
+        let (sender, buckets) = std::sync::mpsc::channel();
+        for thread in 0..2 {
+            sender.send(bucket_of(thread, 0, 1000)).unwrap();
+        }
+        drop(sender);
+
+        let unset = AtomicBool::new(false);
+        let mut reported = Vec::new();
+        let mut collector = Collector::new(&Plan::default(), sys::mono().0 - 5 * SECOND_NS);
+        collector.follow(&buckets, &unset, &unset, None, &mut |progress| {
+            reported.push(progress.second.counts.acknowledged);
+        });
+        assert_eq!(reported, [2]);
+    }
+
+    #[test]
+    fn a_late_bucket_joins_the_row_of_its_second() {
+        let mut collector = Collector::new(&Plan::default(), 0);
+        for (thread, second, latency_ns) in [(0, 0, 1000), (0, 2, 1000), (1, 0, 2000), (1, 1, 1000)]
+        {
+            collector.merge(bucket_of(thread, second, latency_ns));
+            collector.close(u64::MAX, &mut |_| {});
+        }
+
+        let rows = collector.seconds.iter().map(|row| (row.second, row.counts.acknowledged));
+        assert_eq!(rows.collect::<Vec<_>>(), [(0, 2), (1, 1), (2, 1)]);
+        let first = &collector.seconds[0];
+        assert!((first.publish.unwrap().max - 2.0).abs() < 0.01, "{first:?}");
+        assert!((first.publish_mean - 1.5).abs() < 0.01, "{first:?}");
     }
 
     #[test]

@@ -431,4 +431,24 @@ impl Second {
             ..Self::default()
         }
     }
+
+    /// Adds what other threads have measured in the same second. The histograms are gone, so each
+    /// percentile becomes the higher of the two, which is an upper bound.
+    pub(super) fn add(&mut self, other: &Self) {
+        let higher = |first: Option<Percentiles>, second: Option<Percentiles>| {
+            first.into_iter().chain(second).reduce(|first, second| Percentiles {
+                p50: first.p50.max(second.p50),
+                p99: first.p99.max(second.p99),
+                p999: first.p999.max(second.p999),
+                max: first.max.max(second.max),
+            })
+        };
+        self.publish = higher(self.publish, other.publish);
+        self.end_to_end = higher(self.end_to_end, other.end_to_end);
+        self.late_us = self.late_us.max(other.late_us);
+
+        self.counts.add(&other.counts);
+        let other_share = other.counts.acknowledged as f64 / self.counts.acknowledged.max(1) as f64;
+        self.publish_mean += (other.publish_mean - self.publish_mean) * other_share;
+    }
 }

@@ -180,9 +180,12 @@ def reset(checks, broker, admin, text, folder, instances):
     for it in instances:
         checks.true("an instance ends when asked", it.process.end())
         shutil.rmtree(it.state)
+    # Streams does not leave its group. The tool's `--force` fails if the last session expires while it runs.
+    wait(checks, "the sessions expire",
+         lambda: not admin.describe_consumer_groups([APPLICATION])[APPLICATION].result(30).members)
     done = subprocess.run(
         [f"{INTEROP}/kafka/tool.sh", "kafka-streams-application-reset", "--bootstrap-server",
-         broker.bootstrap, "--application-id", APPLICATION, "--input-topics", LINES, "--force"],
+         broker.bootstrap, "--application-id", APPLICATION, "--input-topics", LINES],
         capture_output=True, text=True, timeout=120)
     checks.equal(f"the reset tool: {done.stdout} {done.stderr}", done.returncode, 0)
     wait(checks, "its topics are gone",

@@ -126,7 +126,9 @@ impl Collector {
                 second = (now - self.start_ns) / SECOND_NS + 1;
 
                 // Sampling can take seconds on a busy machine, in which buckets queue up.
-                buckets.try_iter().for_each(|bucket| self.merge(bucket));
+                for bucket in buckets.try_iter() {
+                    self.merge(bucket);
+                }
                 // The latest second stays open for threads that have not reported it yet.
                 self.close(second.saturating_sub(SECONDS_OPEN), on_second);
             }

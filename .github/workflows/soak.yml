@@ -27,9 +27,6 @@ jobs:
       - run: |
           rustup toolchain install 1.95 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
           rustup default 1.95
-          sudo apt-get update
-          sudo apt-get install --yes buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross podman protobuf-compiler \
-            qemu-user-static
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/setup-python@v7
         with:

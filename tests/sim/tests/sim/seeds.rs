@@ -107,7 +107,7 @@ const PLANT_SEEDS: u64 = 200;
 /// These seeds are tried first, because they last found the rarest bugs. An outdated one costs only time.
 const LIKELY_SEEDS: [(Plant, u64); 8] = [
     (Plant::HastyExpiry, 49),
-    (Plant::HastyTombstones, 84),
+    (Plant::HastyTombstones, 96),
     (Plant::LooseOffset, 20),
     (Plant::NewerSnapshot, 12),
     (Plant::OldGeneration, 56),

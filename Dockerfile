@@ -3,7 +3,7 @@
 #   docker build -t millrace .
 #   docker run -p 9092:9092 -v logs:/data millrace
 
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 ARG MILLRACE_PROFILE=release
 ARG MILLRACE_COMMIT
 WORKDIR /src

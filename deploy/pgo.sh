@@ -42,15 +42,15 @@ inputs_checksum() {
 # use_flags FLAG...: passes the flags to this project's crates only. A profile would make the compiler optimize the
 # codecs and ciphers that the training does not use for size.
 use_flags() {
-    local suffix
+    local directory
     # The wrapper's path is part of every symbol's hash, so both builds must use the same one.
     export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/pgo-rustc.sh PGO_WORK=$work
     if printf '%s\n' "$@" | cmp -s - "$work/flags"; then return; fi
 
     # Cargo does not see the flags, but it rebuilds missing files.
-    touch "$work/suffixes"
-    while read -r suffix; do rm -f "$cargo_output"/deps/*"$suffix"*; done <"$work/suffixes"
-    rm "$work/suffixes"
+    touch "$work/directories"
+    while read -r directory; do rm -rf "$directory"; done <"$work/directories"
+    rm "$work/directories"
     printf '%s\n' "$@" >"$work/flags"
 }
 

@@ -23,7 +23,7 @@ mkdir -p "$work"/root/{bin,tools,dev,proc,sys,tmp,mnt,modules}
 # add_program FILE PATH: copies a program to this path in the guest, with its libraries.
 add_program() {
     install -Ds "$1" "$work/root$2"
-    ldd "$1" | grep -o '/[^ ]*' | xargs cp --parents -t "$work/root"
+    ldd "$1" | grep -o '/[^ ]*' | xargs cp --parents -t "$work/root" /etc/ld.so.cache
 }
 if [ -n "$arm64_broker" ]; then
     qemu=(qemu-system-aarch64 -machine virt -cpu cortex-a72 -smp 2)
@@ -38,7 +38,7 @@ else
     qemu=(qemu-system-x86_64 -cpu Westmere -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe")
     console=ttyS0
     cp "$(command -v busybox)" "$work/root/bin/"
-    for program in "$test" "${test%/deps/*}/millrace"; do add_program "$program" "$program"; done
+    for program in "$test" "${test%/build/*}/millrace"; do add_program "$program" "$program"; done
     # BusyBox lacks these programs or some of their options.
     for program in $(command -v bash blockdev fsfreeze losetup mkfs.ext4 mkfs.xfs mount umount); do
         add_program "$program" "/tools/${program##*/}"

@@ -35,7 +35,7 @@ fetch() (
 # program NAME: builds a test program and prints its path.
 program() {
     cargo test --quiet --workspace --no-run --test "$1" --message-format json-render-diagnostics |
-        sed -n 's|.*"executable":"\([^"]*/deps/[^"]*\)".*|\1|p'
+        sed -n 's|.*"executable":"\([^"]*/out/[^"]*\)".*|\1|p'
 }
 
 guest() { timeout 1800 tests/guest.sh "$kernel" "$@"; }

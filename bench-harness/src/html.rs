@@ -59,7 +59,7 @@ pub fn page(runs: &[RunResult]) -> String {
         [run] => run.target.clone(),
         _ => format!("{} runs", runs.len()),
     };
-    let lead = runs.first().map(|run| plan_line(&run.plan)).unwrap_or_default();
+    let lead = runs.first().map_or_default(|run| plan_line(&run.plan));
     Page { title, lead, ..Page::default() }.html(runs)
 }
 

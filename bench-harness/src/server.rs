@@ -387,18 +387,15 @@ fn read_baseline_address(process: &mut ServerProcess) -> Result<SocketAddr> {
 
 /// Returns the name of a value on the command line.
 pub(crate) fn value_name(value: &impl ValueEnum) -> String {
-    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    value.to_possible_value().map_or_default(|value| value.get_name().to_owned())
 }
 
-/// Returns this program's path, which users may rename. A test runs from another binary, in Cargo's
-/// directory `deps` beside the program.
+/// Returns this program's path, which users may rename. A test runs from another binary, and gets
+/// the path from Cargo.
 fn own_program() -> Result<PathBuf> {
-    let current = std::env::current_exe()?;
-    match current.parent() {
-        Some(directory) if directory.ends_with("deps") => {
-            Ok(directory.with_file_name("millrace-bench"))
-        }
-        _ => Ok(current),
+    match std::env::var_os("CARGO_BIN_EXE_millrace-bench") {
+        Some(program) => Ok(program.into()),
+        None => Ok(std::env::current_exe()?),
     }
 }
 

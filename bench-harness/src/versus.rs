@@ -227,12 +227,13 @@ impl Side {
 
     /// Returns the median factor between two consecutive runs, which is at least 1.
     fn noise(&self, figure: &Figure) -> Option<f64> {
-        let factor = |pair: &[RunResult]| {
-            let first = (figure.value)(pair.first()?)?;
-            let second = (figure.value)(pair.get(1)?)?;
+        let factor = |[first, second]: &[RunResult; 2]| {
+            let first = (figure.value)(first)?;
+            let second = (figure.value)(second)?;
             (first > 0.0 && second > 0.0).then(|| first.max(second) / first.min(second))
         };
-        let factors: Vec<f64> = self.runs.chunks_exact(2).filter_map(factor).collect();
+        let (pairs, _) = self.runs.as_chunks();
+        let factors: Vec<f64> = pairs.iter().filter_map(factor).collect();
         (!factors.is_empty()).then(|| median(&factors))
     }
 }

@@ -5,7 +5,7 @@
 # usage: tools.sh TOOL... -- COMMAND [ARG...]
 set -euo pipefail
 
-declare -A packages=([cargo]='rust>=1.95' [cc]=c-compiler [curl]=curl [java]=openjdk=17 [mvn]=maven
+declare -A packages=([cargo]='rust>=1.100' [cc]=c-compiler [curl]=curl [java]=openjdk=25 [mvn]=maven
     [protoc]=libprotobuf [rabbitmq-server]=rabbitmq-server=4.2)
 while [ "$1" != -- ]; do
     prefix=${XDG_CACHE_HOME:-$HOME/.cache}/millrace-bench/${1%-server}

@@ -297,7 +297,7 @@ fn the_highest_rate_is_one_that_the_target_can_take() {
 
     let page = html::max_page(&maximum);
     assert!(page.contains("Tested rates") && page.ends_with("</html>\n"));
-    assert!(text::tried_figures(&maximum).rows.len() == reported.len());
+    assert_eq!(text::tried_figures(&maximum).rows.len(), reported.len());
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl MetricSources {
 
     /// Returns what this node knows about its cluster.
     fn view(&self) -> Arc<ClusterView> {
-        self.counters().first().map(|shard| shard.cluster.read()).unwrap_or_default()
+        self.counters().first().map_or_default(|shard| shard.cluster.read())
     }
 
     /// Returns the number of shards that are serving clients.

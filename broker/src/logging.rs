@@ -113,12 +113,12 @@ pub fn fatal(message: &str) {
 
 /// The levels of the process log, or levels without effect if the log is not installed.
 pub fn levels() -> Arc<LogLevels> {
-    LOG.get().map(|log| Arc::clone(&log.levels)).unwrap_or_default()
+    LOG.get().map_or_default(|log| Arc::clone(&log.levels))
 }
 
 /// The latest lines at `INFO` and above, newest first. This takes a lock, so shards must not call it.
 pub fn recent_events() -> Vec<RecentEvent> {
-    LOG.get().map(|log| log.writer.recent_events()).unwrap_or_default()
+    LOG.get().map_or_default(|log| log.writer.recent_events())
 }
 
 /// The number of lines that were dropped because the queue was full or a write failed.

@@ -119,7 +119,7 @@ impl Connection {
         let inherited = if saved.is_none() { variable("MILLRACE_COMMAND_CONFIG") } else { None };
         let file = self.command_config.clone().or_else(|| inherited.map(PathBuf::from));
 
-        let mut properties = saved.map(|saved| saved.properties.clone()).unwrap_or_default();
+        let mut properties = saved.map_or_default(|saved| saved.properties.clone());
         properties.merge(Properties::read(file.as_deref(), &self.property)?);
         properties.unsupported(&REPLACED).iter().for_each(|text| output::warn(text));
         Ok(properties)

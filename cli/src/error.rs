@@ -120,13 +120,17 @@ impl CliError {
         self
     }
 
-    /// Prints the error on standard error and returns the exit status.
-    pub(crate) fn report(&self) -> ExitCode {
+    /// Prints the error on standard error.
+    pub(crate) fn report(&self) {
         if self.kind != Kind::Quiet {
             // There is nowhere to report a failure of standard error.
             let hints = self.hints.iter().flat_map(|hint| ["\n  ", hint]).collect::<String>();
             let _ = writeln!(io::stderr(), "error: {}{hints}", self.message);
         }
+    }
+
+    /// Returns the exit status of a command that ends with this error.
+    pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.kind as u8)
     }
 }

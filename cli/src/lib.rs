@@ -305,7 +305,10 @@ pub fn run(tool: Tool, tables: &ConfigTables) -> ExitCode {
 
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => error.report(),
+        Err(error) => {
+            error.report();
+            error.exit_code()
+        }
     }
 }
 
@@ -317,6 +320,8 @@ fn completion(shell: clap_complete::Shell) -> Result<(), CliError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -345,7 +350,7 @@ mod tests {
         assert!(other.expect_err("no option of topic").contains("--listen"));
 
         let name = read(&["millrace", "topic", "create", "serve"]).expect("a topic's name");
-        assert!(matches!(name.command, Some(Command::Tool(Tool::Topic(_)))));
+        assert_matches!(name.command, Some(Command::Tool(Tool::Topic(_))));
     }
 
     #[test]

@@ -225,6 +225,8 @@ fn pump(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// A reader that returns its text in small pieces.
@@ -275,8 +277,8 @@ mod tests {
         let source = b"a\n".chain(io::repeat(0).take(long)).chain(&b"\nb\nc"[..]);
         let mut inputs = pumped(source).into_iter();
 
-        assert!(matches!(inputs.next(), Some(Input::Lines(lines)) if lines == b"a\n"));
-        assert!(matches!(inputs.next(), Some(Input::TooLong { bytes }) if bytes == long));
+        assert_matches!(inputs.next(), Some(Input::Lines(lines)) if lines == b"a\n");
+        assert_matches!(inputs.next(), Some(Input::TooLong { bytes }) if bytes == long);
         let rest: Vec<u8> = inputs
             .map_while(|input| if let Input::Lines(lines) = input { Some(lines) } else { None })
             .flatten()

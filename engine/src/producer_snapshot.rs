@@ -221,6 +221,8 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerState, SnapshotError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::batch::BatchHeader;
     use crate::ids::LeaderEpoch;
@@ -286,7 +288,7 @@ mod tests {
 
         // Sequence 3 starts the oldest of the five batches that are tracked.
         let retry = decoded.check(&header(7, 2, 0, 3, 0)).expect("a duplicate is no error");
-        assert!(matches!(retry, crate::Admission::Duplicate(_)), "{retry:?}");
+        assert_matches!(retry, crate::Admission::Duplicate(_));
     }
 
     #[test]

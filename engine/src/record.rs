@@ -316,6 +316,8 @@ fn length_i32(length: usize) -> i32 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use proptest::prelude::*;
 
@@ -344,7 +346,7 @@ mod tests {
 
         // Each of the three records takes 8 bytes.
         let walk = |count| RecordIter::new(body.as_slice(), count).last();
-        assert!(matches!(walk(3), Some(Ok(Record { offset_delta: 2, .. }))));
+        assert_matches!(walk(3), Some(Ok(Record { offset_delta: 2, .. })));
         assert_eq!(walk(4), Some(Err(RecordError::Missing { index: 3 })));
         assert_eq!(walk(2), Some(Err(RecordError::Remaining { bytes: 8 })));
         assert_eq!(walk(-1), Some(Err(RecordError::Remaining { bytes: 24 })));
@@ -360,10 +362,10 @@ mod tests {
         );
         // A header without a key.
         let bytes = b"\x10\x00\x00\x00\x01\x01\x02\x01\x01";
-        assert!(matches!(
+        assert_matches!(
             RecordIter::new(bytes, 1).next(),
             Some(Err(RecordError::Wire { index: 0, error: WireError::Length { length: -1, .. } }))
-        ));
+        );
     }
 
     type Parts = (i64, i32, Option<Vec<u8>>, Option<Vec<u8>>, Vec<(Vec<u8>, Option<Vec<u8>>)>);

@@ -158,7 +158,7 @@ impl Budget {
 
     fn take_if(&self, bytes: usize, fits: impl Fn(usize) -> bool) -> bool {
         let add = |used| fits(used).then(|| used + bytes);
-        self.0.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok()
+        self.0.used.try_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok()
     }
 
     fn granted(&self, bytes: usize) -> Reservation {

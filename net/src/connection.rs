@@ -570,6 +570,8 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const SOCKET: SocketId = SocketId { slot: 1, generation: 1 };
@@ -804,7 +806,7 @@ mod tests {
 
         connection.start(&mut ops);
         connection.pause(&mut ops);
-        assert!(matches!(ops.pop(), Some(Op::ReceiveStop { .. })));
+        assert_matches!(ops.pop(), Some(Op::ReceiveStop { .. }));
 
         // Data that was already in flight starts a bulk frame, whose receive is deferred.
         ops.clear();
@@ -814,6 +816,6 @@ mod tests {
 
         connection.resume(&pool, &mut ops);
         // The 1,000 bytes were the prefix and 996 bytes of the frame.
-        assert!(matches!(ops.pop(), Some(Op::ReceiveInto { bytes_min: 99_004, .. })));
+        assert_matches!(ops.pop(), Some(Op::ReceiveInto { bytes_min: 99_004, .. }));
     }
 }

@@ -9,7 +9,6 @@
     clippy::disallowed_methods,
     reason = "the tests are clients outside the broker and use real sockets, threads and files"
 )]
-#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test that called it")]
 
 mod authorization;
 mod bearer;

@@ -2,6 +2,7 @@
 //!
 //! A `Node` has the log directories `a`, `b` and `c`. `with_topic` puts ten records into `a`.
 
+use std::assert_matches;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -410,7 +411,7 @@ fn drain_empties_a_log_directory_that_can_then_be_removed() {
         String::from_utf8_lossy(&output.stdout).contains("4 of 4 partitions moved"),
         "{output:?}"
     );
-    assert!(matches!(&node.describe()[2], dir if dir.is_cordoned && dir.topics.is_empty()));
+    assert_matches!(&node.describe()[2], dir if dir.is_cordoned && dir.topics.is_empty());
 
     assert!(node.broker.stop());
     let broker = node.dirs.start(&NAMES[..2]);

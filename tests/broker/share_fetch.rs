@@ -4,6 +4,7 @@
 //! `produce` takes a partition, a record count and a value size. `Worker::fetch` returns the first
 //! offset, the last offset and the delivery count of each acquired range.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::path::Path;
 
@@ -299,10 +300,10 @@ fn the_group_follows_deleted_records_and_a_deleted_topic_ends_its_fetches() {
 
     one.send();
     admin.delete_topic(TOPIC);
-    assert!(matches!(
+    assert_matches!(
         one.receive().errors[..],
         [ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId]
-    ));
+    );
 }
 
 #[test]

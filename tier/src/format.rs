@@ -53,7 +53,7 @@ pub struct Prefix {
 impl Prefix {
     /// Returns the prefix of one tier of a topic, or of everything that belongs to the topic.
     pub fn of_topic(topic: Uuid, tier: Option<u64>) -> String {
-        let tier = tier.map(|id| format!("{id:016x}/")).unwrap_or_default();
+        let tier = tier.map_or_default(|id| format!("{id:016x}/"));
         format!("topics/{topic}/{tier}")
     }
 

@@ -132,7 +132,7 @@ impl Devices {
             text.split_whitespace().nth(index).and_then(|word| word.parse().ok()).unwrap_or(0)
         };
         // The fields are those of the kernel's Documentation/block/stat.rst.
-        let disk = self.disk.as_ref().map(|disk| read(disk.join("stat"))).unwrap_or_default();
+        let disk = self.disk.as_ref().map_or_default(|disk| read(disk.join("stat")));
         // The first total is the time in which at least one task was stalled.
         let pressure = read("/proc/pressure/io");
         let interfaces = read("/proc/self/net/dev");

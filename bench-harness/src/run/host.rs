@@ -14,10 +14,7 @@ impl Host {
     /// Describes this machine.
     pub fn read() -> Self {
         let text = |path: &str| {
-            std::fs::read_to_string(path)
-                .ok()
-                .map(|text| text.trim().to_owned())
-                .unwrap_or_default()
+            std::fs::read_to_string(path).ok().map_or_default(|text| text.trim().to_owned())
         };
         let governor = text("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
         let lines = [

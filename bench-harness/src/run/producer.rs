@@ -776,7 +776,7 @@ impl Worker {
 
         for producer in 0..self.producers.len() {
             let transaction = self.producers[producer].transaction.as_mut();
-            for batch in transaction.map(Transaction::abandon).unwrap_or_default() {
+            for batch in transaction.map_or_default(Transaction::abandon) {
                 self.count_failed(&batch, "never committed");
             }
         }

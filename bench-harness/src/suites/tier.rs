@@ -269,7 +269,7 @@ impl Bench {
         wait_for("the new replica", || {
             let topic =
                 metadata()?.topics.into_iter().find(|topic| topic.name.as_deref() == Some(TOPIC));
-            let partitions = topic.map(|topic| topic.partitions).unwrap_or_default();
+            let partitions = topic.map_or_default(|topic| topic.partitions);
             Ok(partitions.iter().any(|partition| partition.isr_nodes.len() == 2))
         })?;
         Ok(started.elapsed())

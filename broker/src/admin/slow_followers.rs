@@ -23,7 +23,7 @@ pub(super) fn slow_follower_families() -> [Family; 2] {
 }
 
 pub(super) fn write(out: &mut String, shards: &[&Counters]) {
-    let followers = shards.first().map(|shard| shard.slow_followers.read()).unwrap_or_default();
+    let followers = shards.first().map_or_default(|shard| shard.slow_followers.read());
     let [duration, delay] = slow_follower_families();
 
     write_header(out, &duration);

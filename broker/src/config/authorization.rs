@@ -25,7 +25,7 @@ const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 
 /// Returns the authorizer's settings, if one is configured.
 pub(super) fn authorizer(view: &View<'_>) -> Result<Option<AuthorizerConfig>, ConfigError> {
-    let text = |name| view.statics.get(name).map(str::trim).unwrap_or_default();
+    let text = |name| view.statics.get(name).map_or_default(str::trim);
     let allows_if_no_entry = parse_bool(text(ALLOW_EVERYONE));
     // The shards read this setting, so it is only validated here.
     principals(view, "millrace.node.principals")?;

@@ -431,7 +431,7 @@ fn resolve_inter_broker(view: &View<'_>, advertised: &[Advertised]) -> Result<St
             return Err(view.statics.refuse(PROTOCOL.name(), "the name of an advertised listener"));
         }
         let listener = named(&protocol).or(advertised.first());
-        return Ok(listener.map(|listener| listener.name.clone()).unwrap_or_default());
+        return Ok(listener.map_or_default(|listener| listener.name.clone()));
     };
 
     if view.statics.get(PROTOCOL.name()).is_some() {

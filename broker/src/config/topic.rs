@@ -228,7 +228,7 @@ struct Topic<'a> {
 impl Topic<'_> {
     fn text<const TYPE: u8>(&self, key: TopicKey<TYPE>) -> String {
         let layers = self.view.all_of_topic(self.overrides, key.0);
-        layers.into_iter().next().map(|layer| layer.value).unwrap_or_default()
+        layers.into_iter().next().map_or_default(|layer| layer.value)
     }
 
     fn number(&self, key: TopicKey<NUMBER>) -> i64 {

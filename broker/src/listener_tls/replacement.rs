@@ -197,6 +197,8 @@ fn handshake(client: &TlsContext, server: &TlsContext, host: &str) -> Result<(),
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use millrace_replication::SecurityProtocol;
     use millrace_tls::make::{Authority, Purpose};
 
@@ -244,12 +246,12 @@ mod tests {
         let check = |issuer, host, trusted| rules().check(&tls, &state(issuer, host, &[trusted]));
 
         check(own, "a.test", own).unwrap();
-        assert!(matches!(check(other, "a.test", own), Err(Inconsistent(_))));
-        assert!(matches!(check(own, "a.test", other), Err(Inconsistent(_))));
-        assert!(matches!(check(own, "b.test", own), Err(Inconsistent(_))));
-        assert!(matches!(check(other, "a.test", other), Err(Incompatible(_))));
-        assert!(matches!(check(past, "a.test", past), Err(Expired(_))));
-        assert!(matches!(check(future, "a.test", future), Err(NotYetValid(_))));
+        assert_matches!(check(other, "a.test", own), Err(Inconsistent(_)));
+        assert_matches!(check(own, "a.test", other), Err(Inconsistent(_)));
+        assert_matches!(check(own, "b.test", own), Err(Inconsistent(_)));
+        assert_matches!(check(other, "a.test", other), Err(Incompatible(_)));
+        assert_matches!(check(past, "a.test", past), Err(Expired(_)));
+        assert_matches!(check(future, "a.test", future), Err(NotYetValid(_)));
     }
 
     #[test]
@@ -274,7 +276,7 @@ mod tests {
         assert!(rules().first_step(&tls, &last).is_none());
 
         tls.replace(rules().first_step(&tls, &both).unwrap());
-        assert!(matches!(rules().check(&tls, &last), Err(Incompatible(_))));
+        assert_matches!(rules().check(&tls, &last), Err(Incompatible(_)));
 
         for next in [both, last] {
             rules().check(&tls, &next).unwrap();

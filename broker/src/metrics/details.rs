@@ -20,7 +20,7 @@ pub(crate) const DEFAULT_SOURCE: &str = "default";
 const TEXT_BYTES_MAX: usize = 2_000;
 
 pub(super) fn report(setup: &Setup, shards: &[&Counters]) -> NodeReport {
-    let cluster = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let cluster = shards.first().map_or_default(|shard| shard.cluster.read());
     let settings = describe_broker(&topic_config::view(setup, &cluster.image), None);
     let mirrors = shards.iter().flat_map(|shard| shard.mirrors.read().to_vec());
     let events: Value = recent_events().iter().map(RecentEvent::to_json).collect();
@@ -29,7 +29,7 @@ pub(super) fn report(setup: &Setup, shards: &[&Counters]) -> NodeReport {
         settings: settings.iter().map(setting).collect(),
         members: shards.iter().flat_map(|shard| shard.group_members.read().to_vec()).collect(),
         mirrors: mirrors.map(|progress| mirror(&progress)).collect(),
-        balancer: shards.first().copied().map(balancer).unwrap_or_default(),
+        balancer: shards.first().copied().map_or_default(balancer),
         events: events.to_string().into(),
         ..NodeReport::default()
     }

@@ -42,7 +42,7 @@ pub(crate) struct WaitingJob {
 
 /// Returns a figure for each topic and each disk that may move its start.
 pub(super) fn figures(setup: &Setup, shards: &[&Counters]) -> Vec<BalancerFigure> {
-    let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let view = shards.first().map_or_default(|shard| shard.cluster.read());
 
     let mut figures = Vec::new();
     for (index, dir) in setup.log_dirs.iter().enumerate() {
@@ -57,7 +57,7 @@ pub(super) fn figures(setup: &Setup, shards: &[&Counters]) -> Vec<BalancerFigure
 }
 
 pub(super) fn findings(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
-    let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let view = shards.first().map_or_default(|shard| shard.cluster.read());
     let image = &view.image;
     [copies(setup, image, shards), jobs(setup, image, shards), originals(setup, image)].concat()
 }

@@ -112,7 +112,7 @@ pub(crate) fn check_of_fault(summary: &str) -> Option<Check> {
 
 /// Returns this node's problems.
 pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
-    let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let view = shards.first().map_or_default(|shard| shard.cluster.read());
     let named = |PartitionId { topic, index }| {
         Some(AffectedPartition { topic: view.image.topic_by_id(topic)?.name.to_string(), index })
     };
@@ -162,7 +162,7 @@ pub(super) fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
 /// Returns the risks that depend on this node's settings: open listeners, filling disks, memory
 /// and small batches.
 pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
-    let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let view = shards.first().map_or_default(|shard| shard.cluster.read());
     let listeners =
         setup.listeners.iter().map(|listener| (listener.name.as_str(), listener.security.protocol));
     let open = unauthenticated_listeners(&topic_config::view(setup, &view.image), listeners);

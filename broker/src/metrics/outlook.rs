@@ -151,7 +151,7 @@ fn demands(
 
 /// Returns a figure for each topic and limit that decides on one of the node's disks.
 pub(super) fn figures(setup: &Setup, shards: &[&Counters]) -> Vec<BalancerFigure> {
-    let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let view = shards.first().map_or_default(|shard| shard.cluster.read());
     let settings = topic_config::view(setup, &view.image);
     let percent = settings.unsigned(setting!("millrace.retention.disk.percent"));
 

@@ -98,7 +98,7 @@ pub(super) fn summaries(shards: &[&Counters], kind: RejectionKind) -> Vec<String
         }
 
         let topic = if topic.is_empty() { String::new() } else { format!(" for topic {topic}") };
-        let host = host.map(|host| format!(" at {host}")).unwrap_or_default();
+        let host = host.map_or_default(|host| format!(" at {host}"));
         format!("{subject} ({count}){topic} from client {client_id:?}{host}: {error}: {cause}")
     });
     let others = (omitted > 0).then(|| format!("further {subject} ({omitted})"));

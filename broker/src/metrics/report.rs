@@ -98,10 +98,7 @@ fn health(setup: &Setup, shards: &[&Counters]) -> NodeReport {
 fn figures(setup: &Setup, shards: &[&Counters]) -> NodeReport {
     let lags: Vec<_> = shards.iter().map(|shard| shard.group_lags.read()).collect();
     NodeReport {
-        log_dirs: shards
-            .first()
-            .map(|shard| shard.cluster.read().log_dirs.clone())
-            .unwrap_or_default(),
+        log_dirs: shards.first().map_or_default(|shard| shard.cluster.read().log_dirs.clone()),
         topics: topics(shards),
         groups: lags.iter().flat_map(|lags| &lags.groups).map(group).collect(),
         has_more_groups: lags.iter().any(|lags| lags.omitted > 0),

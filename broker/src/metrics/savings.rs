@@ -17,7 +17,7 @@ pub(crate) type StageBytes = BTreeMap<(Uuid, Stage), u64>;
 
 /// Returns the savings and the stages as named figures, because the released fields of a report cannot change.
 pub(super) fn figures(shards: &[&Counters]) -> Vec<BalancerFigure> {
-    let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let view = shards.first().map_or_default(|shard| shard.cluster.read());
 
     let mut by_name = BTreeMap::new();
     for shard in shards {

@@ -26,7 +26,7 @@ impl SlowFollower {
 
 /// Returns a finding for each slow follower.
 pub(super) fn findings(shards: &[&Counters]) -> Vec<FindingReport> {
-    let followers = shards.first().map(|shard| shard.slow_followers.read()).unwrap_or_default();
+    let followers = shards.first().map_or_default(|shard| shard.slow_followers.read());
     let finding = |follower: &SlowFollower| FindingReport {
         check: NodeCheck::SlowFollower.name().to_owned(),
         summary: format!(

@@ -116,7 +116,7 @@ fn traffic(shards: &[&Counters]) -> Vec<TopicUsage> {
     ranked.retain(|(_, usage)| usage.received_bytes_rate > 0);
     ranked.sort_by_key(|(_, usage)| Reverse(usage.stored_bytes_rate));
 
-    let view = shards.first().map(|shard| shard.cluster.read()).unwrap_or_default();
+    let view = shards.first().map_or_default(|shard| shard.cluster.read());
     let named = ranked.into_iter().filter_map(|(id, usage)| {
         let topic = view.image.topic_by_id(id)?;
         let partitions = i32::try_from(topic.partitions().count()).unwrap_or(i32::MAX);

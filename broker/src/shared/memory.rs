@@ -169,7 +169,7 @@ impl RequestBudgets {
     pub(crate) fn take_trial(&self, now: Mono) -> bool {
         let postpone = |next| (next <= now.0).then_some(now.plus_ms(TRIAL_INTERVAL_MS).0);
         self.fast.used() < self.fast.limit() / 2
-            && self.next_trial.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
+            && self.next_trial.try_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
     }
 }
 

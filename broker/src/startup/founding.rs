@@ -77,7 +77,7 @@ pub fn plan(
     let listener = membership.to_controllers.listener.clone();
     // A caller without a cluster id counts as a node with an empty disk.
     let restored = restored::directory(config).and_then(restored::properties);
-    let cluster_id = restored.map(|properties| properties.cluster_id).unwrap_or_default();
+    let cluster_id = restored.map_or_default(|properties| properties.cluster_id);
     let (host, port) = own;
     let caller = Caller { cluster_id, listener, host, port, ..Caller::default() };
 

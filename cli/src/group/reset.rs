@@ -193,7 +193,7 @@ impl Reset {
         plan: &BTreeMap<String, Offsets>,
     ) -> Result<PartitionsByTopic, CliError> {
         if self.to.from_file.is_some() && self.topic.is_empty() {
-            return Ok(plan.get(group).map(keys).unwrap_or_default());
+            return Ok(plan.get(group).map_or_default(keys));
         }
         if self.all_topics {
             return if group_partitions.is_empty() {

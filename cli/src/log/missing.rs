@@ -127,6 +127,6 @@ impl Checkpoints {
 }
 
 fn file_lengths(directory: &Path) -> BTreeMap<String, u64> {
-    let entries = Listing::read(directory).map(|listing| listing.entries).unwrap_or_default();
+    let entries = Listing::read(directory).map_or_default(|listing| listing.entries);
     entries.into_iter().map(|entry| (entry.name, entry.length)).collect()
 }

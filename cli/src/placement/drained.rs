@@ -81,7 +81,7 @@ pub(crate) fn set_list(
     };
     let resource = AlterConfigsResource {
         resource_type: ResourceType::Broker.id(),
-        resource_name: broker.map(|id| id.to_string()).unwrap_or_default(),
+        resource_name: broker.map_or_default(|id| id.to_string()),
         configs: vec![config],
     };
     let request =

@@ -95,6 +95,6 @@ fn query(broker: i32, mut client: Client) -> Option<Response> {
         wants_report: true,
         ..ApiVersionsRequest::default()
     };
-    let topics = client.call(&request).map(|response| response.report.topics).unwrap_or_default();
+    let topics = client.call(&request).map_or_default(|response| response.report.topics);
     Some(Response { broker, dirs, topics })
 }

@@ -190,7 +190,7 @@ pub(crate) fn await_end(
                 bytes.map_or("an unknown amount".to_owned(), |bytes| HumanBytes(bytes).to_string());
             let mut targets = pending.values().flat_map(|reassignment| &reassignment.to);
             let down = targets.find(|id| !cluster.brokers().contains_key(id));
-            let down = down.map(|id| format!("; broker {id} is down")).unwrap_or_default();
+            let down = down.map_or_default(|id| format!("; broker {id} is down"));
             progress.show(&format!("{text}, {bytes} left to copy{down}"));
             measured_at = Instant::now();
         }

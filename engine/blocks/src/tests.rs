@@ -1,5 +1,6 @@
 //! Properties of the format and of its readers.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
@@ -166,7 +167,7 @@ fn a_missing_block_reads_as_an_incomplete_batch() {
     let placeholder = block::placeholder(header);
     let mut batches = BatchIter::new(&placeholder);
     assert_eq!(batches.next(), None);
-    assert!(matches!(batches.end(), Some(BatchEnd::Torn { .. })));
+    assert_matches!(batches.end(), Some(BatchEnd::Torn { .. }));
 }
 
 #[test]

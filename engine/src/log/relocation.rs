@@ -80,7 +80,7 @@ impl Log {
 
     /// Continues in the log directory `to`, which has a synced copy of the frozen log's directory.
     pub fn relocate(&mut self, to: &Path) {
-        let from = self.spec.dir.parent().map(Path::to_owned).unwrap_or_default();
+        let from = self.spec.dir.parent().map_or_default(Path::to_owned);
         for pending in self.in_flight_ops.iter_mut() {
             if let Pending::DeletedFileRenamed { file: path }
             | Pending::DirectoryRenamed { to: path } = pending

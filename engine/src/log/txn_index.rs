@@ -67,8 +67,9 @@ impl AbortedTxn {
             self.last_offset.0,
             self.last_stable_offset.0,
         ];
-        for (slot, field) in bytes[2..].chunks_exact_mut(8).zip(fields) {
-            slot.copy_from_slice(&field.to_be_bytes());
+        let (slots, _) = bytes[2..].as_chunks_mut();
+        for (slot, field) in slots.iter_mut().zip(fields) {
+            *slot = field.to_be_bytes();
         }
         bytes
     }

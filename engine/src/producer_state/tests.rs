@@ -1,6 +1,8 @@
 //! Tests of batch classification, the producer limit, expiry and transactions, and a comparison
 //! with a naive model.
 
+use std::assert_matches;
+
 use self::Produced::{Appended, Duplicate};
 use super::*;
 use crate::ids::LeaderEpoch;
@@ -91,11 +93,11 @@ fn each_of_the_last_five_batches_is_a_duplicate_and_the_sixth_is_out_of_order() 
     }
 
     let forgotten = log.produce(batch(1, 0, 0, 3));
-    assert!(matches!(forgotten, Err(ProducerError::OutOfOrder { last_sequence: 17, .. })));
+    assert_matches!(forgotten, Err(ProducerError::OutOfOrder { last_sequence: 17, .. }));
 
     // The same start with another length is no duplicate.
     let other = log.produce(batch(1, 0, 15, 2));
-    assert!(matches!(other, Err(ProducerError::OutOfOrder { .. })));
+    assert_matches!(other, Err(ProducerError::OutOfOrder { .. }));
 }
 
 #[test]
@@ -121,7 +123,7 @@ fn an_unknown_producer_must_resume_at_its_rejected_batch() {
     log.state.record_rejected(&batch(7, 0, 5, 5));
 
     let error = log.produce(batch(7, 0, 5, 5)).unwrap_err();
-    assert!(matches!(error, ProducerError::OutOfOrder { base_sequence: 5, .. }), "{error:?}");
+    assert_matches!(error, ProducerError::OutOfOrder { base_sequence: 5, .. });
     assert_eq!(log.produce(batch(7, 0, 0, 5)), Ok(Appended(0)));
     assert_eq!(log.produce(batch(7, 0, 5, 5)), Ok(Appended(5)));
 
@@ -152,12 +154,12 @@ fn a_lower_epoch_is_fenced_and_a_higher_one_starts_at_zero() {
     );
 
     let late = log.produce(batch(1, 4, 2, 1));
-    assert!(matches!(late, Err(ProducerError::NewEpochNotAtZero { .. })));
+    assert_matches!(late, Err(ProducerError::NewEpochNotAtZero { .. }));
     assert_eq!(log.produce(batch(1, 4, 0, 1)), Ok(Appended(2)));
 
     // Batches of the old epoch are fenced instead of being treated as duplicates.
     let old = log.produce(batch(1, 3, 0, 2));
-    assert!(matches!(old, Err(ProducerError::InvalidEpoch { .. })));
+    assert_matches!(old, Err(ProducerError::InvalidEpoch { .. }));
 }
 
 #[test]
@@ -239,7 +241,7 @@ fn a_coordinators_batches_are_checked_by_epoch_only() {
     assert_eq!(log.produce(transactional(batch(1, 3, -1, 2))), Ok(Appended(0)));
     assert_eq!(log.produce(transactional(batch(1, 3, -1, 2))), Ok(Appended(2)));
     let old = log.produce(transactional(batch(1, 2, -1, 2)));
-    assert!(matches!(old, Err(ProducerError::InvalidEpoch { .. })));
+    assert_matches!(old, Err(ProducerError::InvalidEpoch { .. }));
 }
 
 #[test]
@@ -250,10 +252,10 @@ fn an_old_coordinator_is_fenced() {
 
     // `end_txn` has written its marker with coordinator epoch 3.
     let old = EndTxn { outcome: TxnOutcome::Aborted, coordinator_epoch: 2, timestamp: 0 };
-    assert!(matches!(
+    assert_matches!(
         log.state.check_marker(&batch(1, 0, -1, 1), old),
         Err(ProducerError::CoordinatorFenced { current: 3, .. })
-    ));
+    );
 }
 
 /// A batch that a producer sends in the model.

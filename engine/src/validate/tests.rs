@@ -1,6 +1,8 @@
 //! Tests that each fault gets its error, that two faults get the error that Kafka checks first, and
 //! that accepted batches are correct.
 
+use std::assert_matches;
+
 use super::*;
 use crate::batch::{
     ATTRIBUTES_AT, CRC_AT, LAST_OFFSET_DELTA_AT, MAX_TIMESTAMP_AT, RECORD_COUNT_AT,
@@ -83,10 +85,10 @@ fn anything_but_one_complete_batch_is_rejected() {
     assert_eq!(validate_both_ways(&torn).map(|valid| valid.bytes), Ok(original.clone()));
 
     let garbage = Bytes::from([original.as_ref(), &[9; 30]].concat());
-    assert!(matches!(
+    assert_matches!(
         validate_both_ways(&garbage),
         Err(ProduceError::Corrupt(BatchError::Magic { .. }))
-    ));
+    );
 }
 
 #[test]
@@ -113,7 +115,7 @@ fn wrong_magic_and_length_get_kafkas_errors() {
 
     // This length suits an older format, but is too short for a header of format 2.
     let short = Bytes::from(patched(&original, 8, &20_i32.to_be_bytes()).slice(..32).to_vec());
-    assert!(matches!(validate_both_ways(&short), Err(ProduceError::Corrupt(_))));
+    assert_matches!(validate_both_ways(&short), Err(ProduceError::Corrupt(_)));
 }
 
 #[test]
@@ -128,7 +130,7 @@ fn each_wrong_header_field_has_its_error() {
 
     let mut flipped = original.to_vec();
     flipped[70] ^= 1;
-    assert!(matches!(validate_both_ways(&flipped.into()), Err(ProduceError::Crc { .. })));
+    assert_matches!(validate_both_ways(&flipped.into()), Err(ProduceError::Crc { .. }));
 
     let codec = patched(&original, ATTRIBUTES_AT, &[0, 6]);
     assert_eq!(validate_both_ways(&codec), Err(ProduceError::UnknownCodec { id: 6 }));
@@ -149,7 +151,7 @@ fn each_wrong_header_field_has_its_error() {
     );
 
     let largest = patched(&original, LAST_OFFSET_DELTA_AT, &i32::MAX.to_be_bytes());
-    assert!(matches!(validate_both_ways(&largest), Err(ProduceError::CountMismatch { .. })));
+    assert_matches!(validate_both_ways(&largest), Err(ProduceError::CountMismatch { .. }));
 
     let control = patched(&original, ATTRIBUTES_AT, &[0, 0b10_0000]);
     assert_eq!(validate_both_ways(&control), Err(ProduceError::Control));
@@ -174,7 +176,7 @@ fn size_comes_before_crc_and_crc_before_counts() {
         validate(&bytes, CLIENT, &rules, NOW),
         Err(ProduceError::TooLarge { bytes: original.len(), bytes_max: original.len() - 1 })
     );
-    assert!(matches!(validate(&bytes, CLIENT, &full(), NOW), Err(ProduceError::Crc { .. })));
+    assert_matches!(validate(&bytes, CLIENT, &full(), NOW), Err(ProduceError::Crc { .. }));
 
     let rules = ValidationRules { message_bytes_max: original.len(), ..full() };
     assert!(validate(&original, CLIENT, &rules, NOW).is_ok());
@@ -263,11 +265,11 @@ fn a_client_may_not_claim_log_append_time_where_it_is_the_brokers() {
     };
 
     let error = validate(&batch(claim), CLIENT, &rules, NOW);
-    assert!(matches!(
+    assert_matches!(
         error,
         Err(ProduceError::Rejected { count: 3, is_about_time: true, ref rejections })
             if rejections[2].reason == RejectionReason::LogAppendTime
-    ));
+    );
 
     // If the topic uses CreateTime, the batch's timestamp type is corrected.
     let original = batch(claim);
@@ -332,11 +334,11 @@ fn the_named_rejections_are_bounded_and_the_count_is_not() {
     }
 
     let error = validate_both_ways(&builder.build().expect("compresses"));
-    assert!(matches!(
+    assert_matches!(
         error,
         Err(ProduceError::Rejected { ref rejections, count: 1500, .. })
             if rejections.len() == REJECTIONS_MAX
-    ));
+    );
 }
 
 #[test]
@@ -347,18 +349,18 @@ fn only_the_full_check_finds_a_body_that_contradicts_its_header() {
     let fewer = patched(&fewer, RECORD_COUNT_AT, &2_i32.to_be_bytes());
 
     assert!(validate_both_ways(&fewer).is_ok());
-    assert!(matches!(
+    assert_matches!(
         validate(&fewer, CLIENT, &full(), NOW),
         Err(ProduceError::Body(RecordError::Remaining { .. }))
-    ));
+    );
 
     // The attributes claim gzip, but the records are not compressed.
     let compressed = patched(&original, ATTRIBUTES_AT, &[0, 1]);
     assert!(validate_both_ways(&compressed).is_ok());
-    assert!(matches!(
+    assert_matches!(
         validate(&compressed, CLIENT, &full(), NOW),
         Err(ProduceError::Compression(CompressionError::Corrupt { codec: Codec::Gzip, .. }))
-    ));
+    );
 }
 
 #[test]
@@ -411,7 +413,7 @@ fn batches_are_recompressed_with_the_topics_codec() {
         ValidationRules { compression: policy, message_bytes_max: 4000, ..Default::default() };
 
     let error = validate(&original, CLIENT, &rules, NOW);
-    assert!(matches!(error, Err(ProduceError::TooLarge { bytes_max: 4000, .. })), "{error:?}");
+    assert_matches!(error, Err(ProduceError::TooLarge { bytes_max: 4000, .. }));
 }
 
 #[test]

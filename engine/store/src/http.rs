@@ -175,10 +175,28 @@ impl Http {
 pub(crate) fn proxy(setting: Lookup<'_>) -> Result<Option<Proxy>, ConfigError> {
     let Some(url) = setting(PROXY) else { return Ok(None) };
     let is_http = url::Url::parse(&url).is_ok_and(|url| ["http", "https"].contains(&url.scheme()));
-    match Proxy::new(&url) {
+    match tunnel(&url) {
         Ok(proxy) if is_http => Ok(Some(proxy)),
         _ => Err(ConfigError::InvalidProxy),
     }
+}
+
+/// Returns a proxy that gets a CONNECT request for plain HTTP too. A proxy that forwards requests
+/// may change their signed headers, and its own responses would look like those of the store.
+fn tunnel(url: &str) -> Result<Proxy, ureq::Error> {
+    let parsed = Proxy::new(url)?;
+    let mut builder = Proxy::builder(parsed.protocol())
+        .host(parsed.host())
+        .port(parsed.port())
+        .force_tunnel(true);
+
+    if let Some(username) = parsed.username() {
+        builder = builder.username(username);
+    }
+    if let Some(password) = parsed.password() {
+        builder = builder.password(password);
+    }
+    builder.build()
 }
 
 /// Decodes the predefined entities and the character references. Anything else stays as it is.

@@ -257,7 +257,11 @@ impl S3 {
             keys.iter().map(|key| ObjectIdentifier::new(format!("{}{key}", self.prefix))).collect();
         let mut action = self.bucket.delete_objects(None, objects.iter());
         action.set_quiet(true);
-        let (body, digest) = action.clone().body_with_md5();
+
+        // XML cannot represent most control characters. Such objects must be deleted one at a time.
+        let (body, digest) = action.clone().body_with_md5().map_err(|error| {
+            Rejected.because(format!("a key cannot be part of a bulk deletion ({error})"))
+        })?;
         let response = self.send(user, &action, vec![("content-md5", digest)], &[body.into()])?;
 
         // The status is 200 even if some keys fail.

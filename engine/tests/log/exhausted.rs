@@ -1,6 +1,7 @@
 //! Tests that a log survives a temporary lack of file descriptors or memory without data loss, and
 //! recovers automatically.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use millrace_engine::{
@@ -336,5 +337,5 @@ fn failed_snapshot_is_retried_before_segments_are_deleted() {
 
     rig.reopen(Opening { log_start, ..Opening::default() });
     let retry = rig.queue(&producer_batch(1, 300, TIMESTAMP, stamp(base - 1))).outcome;
-    assert!(matches!(retry, Ok(AppendOutcome::Duplicate { .. })), "{retry:?}");
+    assert_matches!(retry, Ok(AppendOutcome::Duplicate { .. }));
 }

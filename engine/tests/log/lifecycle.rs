@@ -1,5 +1,7 @@
 //! Tests of a log's normal lifecycle: retention, deletion, timestamps, rolling and idling.
 
+use std::assert_matches;
+
 use millrace_engine::{
     BatchBuilder, BatchIter, BatchSpec, Codec, Durability, LeaderEpoch, Log, LogConfig, LogEvent,
     LogStartError, Offset, Opening, ReadOutcome, TimestampType, ValidationRules,
@@ -413,7 +415,7 @@ fn tail_reads_need_no_io() {
     for index in 0..1000 {
         rig.append(&batch(1, 100, TIMESTAMP)).unwrap();
         let before = rig.op_count();
-        assert!(matches!(rig.read_plan(index, 1 << 20), ReadOutcome::Ready(_)));
+        assert_matches!(rig.read_plan(index, 1 << 20), ReadOutcome::Ready(_));
         assert!(rig.is_recent, "the short way knows the tail");
         assert_eq!(rig.op_count(), before);
     }

@@ -1,5 +1,7 @@
 //! Tests with a full or failing disk, and of the durability contracts.
 
+use std::assert_matches;
+
 use millrace_engine::{
     AppendError, AppendOutcome, Durability, LogConfig, LogEvent, Offset, Opening, ProducerId,
     ProducerStamp,
@@ -201,10 +203,10 @@ fn failed_write_rolls_back_the_producer_state() {
 
     rig.world.set_faults(Faults::none());
     rig.run_for_ms(5_000);
-    assert!(matches!(
+    assert_matches!(
         rig.append(&producer_batch(1, 10, TIMESTAMP, stamp(2))),
         Err(AppendError::Producer(_))
-    ));
+    );
     assert_eq!(
         rig.append(&producer_batch(1, 10, TIMESTAMP, stamp(1))),
         Ok(Offset(1)),
@@ -298,7 +300,7 @@ fn duplicates_get_the_old_offset_once_the_original_is_written() {
 
     let original = producer_batch(2, 10, TIMESTAMP, stamp(0));
     let QueuedAppend { ticket: first, outcome } = rig.queue(&original);
-    assert!(matches!(outcome, Ok(AppendOutcome::Queued { base_offset: Offset(5), .. })));
+    assert_matches!(outcome, Ok(AppendOutcome::Queued { base_offset: Offset(5), .. }));
     let QueuedAppend { ticket: second, outcome } = rig.queue(&original);
     assert!(
         matches!(outcome, Ok(AppendOutcome::Queued { base_offset: Offset(5), .. })),

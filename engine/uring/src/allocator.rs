@@ -51,7 +51,7 @@ fn may_discard(bytes: usize) -> bool {
 /// The caller must own the block, and must not need its content.
 unsafe fn maybe_discard(block: *mut u8, bytes: usize) {
     let spend = |credit: usize| credit.checked_sub(bytes);
-    if DISCARD_CREDIT_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_err() {
+    if DISCARD_CREDIT_BYTES.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_err() {
         return;
     }
 

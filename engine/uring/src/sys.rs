@@ -108,9 +108,7 @@ pub fn device_writes(device: u64) -> Option<u64> {
 /// it allocates.
 pub fn release_free_memory() {
     let is_forced = true;
-    // SAFETY: the call takes no pointer, touches no memory that is in use, and is allowed on any
-    // thread.
-    unsafe { libmimalloc_sys::mi_collect(is_forced) };
+    mimalloc::collect(is_forced);
 }
 
 /// Reads a clock, in nanoseconds.

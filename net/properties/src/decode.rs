@@ -4,6 +4,8 @@
 //! write UTF-16. The encoding is detected from the byte order mark or the content. Invalid UTF-8 is
 //! decoded as ISO-8859-1, in which every byte is a character.
 
+use std::string::FromUtf16Error;
+
 /// The reason why a file is not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -22,11 +24,11 @@ pub enum DecodeError {
 pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     let text = match bytes {
         [0xEF, 0xBB, 0xBF, rest @ ..] => utf8_or_latin1(rest),
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xFF, 0xFE, rest @ ..] => utf16(rest, String::from_utf16le)?,
+        [0xFE, 0xFF, rest @ ..] => utf16(rest, String::from_utf16be)?,
         // UTF-16 without a byte order mark is recognized by an ASCII first character.
-        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
-        [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
+        [first, 0, ..] if *first != 0 => utf16(bytes, String::from_utf16le)?,
+        [0, second, ..] if *second != 0 => utf16(bytes, String::from_utf16be)?,
         _ => utf8_or_latin1(bytes),
     };
 
@@ -40,14 +42,14 @@ fn utf8_or_latin1(bytes: &[u8]) -> String {
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    if !rest.is_empty() {
+fn utf16(
+    bytes: &[u8],
+    decode_units: fn(&[u8]) -> Result<String, FromUtf16Error>,
+) -> Result<String, DecodeError> {
+    if !bytes.len().is_multiple_of(2) {
         return Err(DecodeError::Truncated);
     }
-
-    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    String::from_utf16(&units).map_err(|_| DecodeError::Malformed)
+    decode_units(bytes).map_err(|_| DecodeError::Malformed)
 }
 
 #[cfg(test)]

@@ -358,7 +358,7 @@ pub fn check_unsecured(
 /// Returns a time claim in whole seconds, or `None` if it is absent.
 fn seconds(claims: &Object, claim: &'static str) -> Result<Option<i64>, TokenError> {
     let Some(value) = claims.get(claim) else { return Ok(None) };
-    let text = value.as_number().map(ToString::to_string).unwrap_or_default();
+    let text = value.as_number().map_or_default(ToString::to_string);
     // Only an absurd time is printed with an exponent, and `1.5e20` must not be read as 1.
     if text.contains('e') {
         return Err(TokenError::Claim(claim));

@@ -225,7 +225,7 @@ impl Channel {
             return None;
         }
 
-        let mut records = self.records.take().map(|records| records.to_vec()).unwrap_or_default();
+        let mut records = self.records.take().map_or_default(|records| records.to_vec());
         self.session.as_mut()?.send_close_notify(&mut records).ok()?;
         Some([vec![Chunk::Bytes(records.into())], self.take_offloaded()].concat())
     }
@@ -585,7 +585,7 @@ impl Channel {
 
     fn take_offloaded(&mut self) -> Vec<Chunk> {
         let records = self.session.as_mut().and_then(Session::records);
-        records.map(Records::take_offloaded).unwrap_or_default()
+        records.map_or_default(Records::take_offloaded)
     }
 
     /// Encrypts the next window of output, once the previous one has been sent.

@@ -49,10 +49,7 @@ fn text(value: &Any<'_>) -> Option<String> {
         Tag::T61String | Tag::GeneralString => {
             Some(bytes.iter().map(|byte| char::from(*byte)).collect())
         }
-        Tag::BmpString => {
-            let units = bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
-            Some(char::decode_utf16(units).map(|unit| unit.unwrap_or('\u{fffd}')).collect())
-        }
+        Tag::BmpString => Some(String::from_utf16be_lossy(bytes)),
         _ => None,
     }
 }

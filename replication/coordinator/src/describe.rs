@@ -23,7 +23,7 @@ impl Group {
             group_instance_id: member.instance.as_deref().map(str::to_owned),
             client_id: member.client_id.clone(),
             client_host: member.client_host.clone(),
-            member_metadata: protocol.map(|protocol| member.metadata(protocol)).unwrap_or_default(),
+            member_metadata: protocol.map_or_default(|protocol| member.metadata(protocol)),
             member_assignment: member.assignment.clone(),
         });
 

@@ -107,7 +107,7 @@ impl Member {
     /// Returns the member's metadata for a protocol, or empty bytes if it does not support it.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let supported = self.protocols.iter().find(|(name, _)| name == protocol);
-        supported.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
+        supported.map_or_default(|(_, metadata)| metadata.clone())
     }
 
     /// Whether a JoinGroup request has the same protocols and metadata as the member.

@@ -744,7 +744,7 @@ pub(super) fn fetch(
             partition_index,
             committed_offset: offset,
             committed_leader_epoch: leader_epoch,
-            metadata: Some(value.map(|value| value.metadata.clone()).unwrap_or_default()),
+            metadata: Some(value.map_or_default(|value| value.metadata.clone())),
             error_code: ErrorCode::None.code(),
         }
     };

@@ -177,8 +177,8 @@ impl Group {
             generation_id: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol_name.clone(),
-            leader: leader.map(|leader| leader.id.to_string()).unwrap_or_default(),
-            member_id: member.map(|member| member.id.to_string()).unwrap_or_default(),
+            leader: leader.map_or_default(|leader| leader.id.to_string()),
+            member_id: member.map_or_default(|member| member.id.to_string()),
             members: if self.leader == Some(number) { self.member_list() } else { Vec::new() },
             ..JoinGroupResponse::default()
         }

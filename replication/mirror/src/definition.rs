@@ -256,13 +256,15 @@ pub(crate) fn setting(resource: ConfigResource, name: String, value: Option<Stri
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::{MirrorError, Settings};
 
     #[test]
     fn unbalanced_pattern_is_refused_but_a_stored_one_still_compiles() {
         let settings = Settings::new(vec!["source:9092".to_owned()], "a)|(b".to_owned());
 
-        assert!(matches!(settings.validate(), Err(MirrorError::InvalidPattern { .. })));
+        assert_matches!(settings.validate(), Err(MirrorError::InvalidPattern { .. }));
         let topics = settings.compile().unwrap().topics;
         assert!(topics.is_match("a-suffix") && topics.is_match("prefix-b"));
     }

@@ -600,7 +600,7 @@ impl MetadataLog {
             }
             Response::Chunk { snapshot, position, bytes_max } => {
                 let bytes = self.snapshot.as_ref().filter(|(id, _)| *id == snapshot);
-                let bytes = bytes.map(|(_, bytes)| bytes.clone()).unwrap_or_default();
+                let bytes = bytes.map_or_default(|(_, bytes)| bytes.clone());
                 // The peer chooses these values. One that does not fit is beyond the snapshot's end.
                 let from = usize::try_from(position).unwrap_or(usize::MAX);
                 let length = usize::try_from(bytes_max).unwrap_or(usize::MAX);

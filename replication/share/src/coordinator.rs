@@ -203,7 +203,7 @@ impl ShareCoordinator {
             // The summary omits offsets that the partition has lost since the state's creation.
             let stored = self.stored.get(&key);
             let limited = stored.and_then(|stored| stored.after_losses(&losses, now.wall));
-            Ok(limited.as_ref().or(stored).map(|stored| stored.state.summary()).unwrap_or_default())
+            Ok(limited.as_ref().or(stored).map_or_default(|stored| stored.state.summary()))
         } else {
             let deadline = now.mono.plus_ms(self.config.write_timeout_ms);
             self.timeout_at.get_or_insert(deadline);

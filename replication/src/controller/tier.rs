@@ -100,7 +100,7 @@ pub struct Deletion {
 impl Deletion {
     /// Returns the cluster-wide setting that records this deletion.
     pub fn setting(self) -> String {
-        let tier = self.tier.map(|id| format!(".{id:016x}")).unwrap_or_default();
+        let tier = self.tier.map_or_default(|id| format!(".{id:016x}"));
         format!("{DELETED}{}{tier}", self.topic)
     }
 

@@ -2,6 +2,8 @@
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use millrace_replication::record::*;
     use millrace_replication::{BrokerId, Image, ImageDraft, Record, ReplayError};
     use millrace_wire::Uuid;
@@ -156,9 +158,9 @@ mod tests {
         // The bytes are the frame version, the type, the version and an empty tag section.
         assert_eq!(Record::decode(&[1, 99, 0, 0]), Err(RecordError::UnknownType(99)));
         assert_eq!(Record::decode(&[2, 2, 0, 0]), Err(RecordError::FrameVersion(2)));
-        assert!(matches!(
+        assert_matches!(
             Record::decode(&[1, 2, 1, 0]),
             Err(RecordError::UnknownVersion { record_type: 2, version: 1, version_max: 0 })
-        ));
+        );
     }
 }

@@ -598,7 +598,7 @@ impl TxnCoordinator {
     /// Removes a transactional id from memory and fails its parked requests.
     fn forget(&mut self, id: &Arc<str>) {
         self.open.remove(id);
-        let parked = self.txns.remove(id).map(|txn| txn.parked).unwrap_or_default();
+        let parked = self.txns.remove(id).map_or_default(|txn| txn.parked);
         for request in parked {
             let error = ErrorCode::InvalidProducerIdMapping;
             self.reply(request.ticket, TxnResponse::Added(Err(error)));

@@ -111,7 +111,7 @@ fn the_page_data_covers_the_topics_of_all_shards_and_the_disk() {
 fn malformed_requests_are_rejected_and_the_port_keeps_serving() {
     let broker = CliBroker::start();
     let status = |request: &[u8]| {
-        broker.admin_exchange(request).lines().next().map(str::to_owned).unwrap_or_default()
+        broker.admin_exchange(request).lines().next().map_or_default(str::to_owned)
     };
 
     assert_eq!(status(b"POST /metrics HTTP/1.1\r\n\r\n"), "HTTP/1.1 405 Method Not Allowed");

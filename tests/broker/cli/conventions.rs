@@ -37,8 +37,7 @@ fn leaves<'a>(command: &'a clap::Command, path: &str) -> Vec<(String, &'a clap::
 
 /// Returns the arguments of each example, without comments and redirections.
 fn examples(command: &clap::Command) -> Vec<Vec<String>> {
-    let help =
-        command.get_after_help().map(ToString::to_string).unwrap_or_default().replace("\\\n", "");
+    let help = command.get_after_help().map_or_default(ToString::to_string).replace("\\\n", "");
     help.lines().filter(|line| line.starts_with("  ")).filter_map(example_arguments).collect()
 }
 

@@ -106,7 +106,7 @@ fn committed(broker: &CliBroker, group: &str) -> Option<i64> {
 fn setting(broker: &CliBroker, topic: &str, name: &str) -> String {
     let table = ok(broker, &format!("config describe --topic {topic}"));
     let line = table.lines().map(words).find(|cells| cells.first() == Some(&name));
-    line.map(|cells| cells[1].to_owned()).unwrap_or_default()
+    line.map_or_default(|cells| cells[1].to_owned())
 }
 
 /// MirrorMaker created topics without their settings (<https://github.com/apache/kafka/pull/10217>),

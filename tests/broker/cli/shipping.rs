@@ -216,9 +216,8 @@ impl MutingProxy {
     /// proxy is mute.
     fn forward_responses(&self, mut broker: TcpStream, mut client: TcpStream) {
         while let Ok(frame) = read_frame(&mut broker) {
-            let count_before = self
-                .responses_until_mute
-                .fetch_update(SeqCst, SeqCst, |count| count.checked_sub(1));
+            let count_before =
+                self.responses_until_mute.try_update(SeqCst, SeqCst, |count| count.checked_sub(1));
             if !self.is_mute.load(SeqCst) && client.write_all(&frame).is_err() {
                 break;
             }

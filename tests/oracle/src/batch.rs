@@ -57,7 +57,7 @@ pub fn encode_all(descriptions: &Value) -> Result<Vec<u8>> {
 /// `cut` bytes are removed from the end.
 fn encode(out: &mut Vec<u8>, batch: &Value) -> Result<()> {
     let int = |name: &str, default: i64| batch[name].as_i64().unwrap_or(default);
-    let records = batch["records"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let records = batch["records"].as_array().map_or_default(Vec::as_slice);
 
     let repeat = int("repeat", 1);
     let mut payload = Vec::new();
@@ -134,7 +134,7 @@ fn put_record(out: &mut Vec<u8>, record: &Value, index: i64) {
         Value::Array(pair) => (&pair[0], &pair[1]),
         other => (&other["key"], &other["value"]),
     };
-    let headers = record["headers"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let headers = record["headers"].as_array().map_or_default(Vec::as_slice);
 
     // The first byte holds the record's attributes, which are unused.
     let mut body = vec![0];

@@ -260,7 +260,7 @@ impl Plan {
                 (None, Some(transactional)) => transactional.snapshot_bytes,
                 (None, None) => u64::MAX,
             },
-            settings: groups.map(|groups| groups.settings).unwrap_or_default(),
+            settings: groups.map_or_default(|groups| groups.settings),
             uses_tls: seed % 16 == 11,
             // A small write-ahead log is full most of the time.
             wal_bytes: [0, 4 << 10, 16 << 10, 64 << 10, 256 << 10][rng.index(5)],

@@ -498,7 +498,7 @@ impl Run {
     /// Makes one operation fail with EIO, in most cases in a partition's directory.
     fn inject_io_error(&mut self, operation: FailingOp) {
         let topic_partitions = self.oracle.topic_partitions();
-        let of_groups = self.groups.as_ref().map(Groups::directories).unwrap_or_default();
+        let of_groups = self.groups.as_ref().map_or_default(Groups::directories);
         let directory = match self.rng.below(10) {
             0 => "/data/__cluster_metadata-0".to_owned(),
             1 => "/data".to_owned(),

@@ -24,7 +24,7 @@ impl Trace {
 
     /// The lines since the last call. Empty unless [`Trace::enable_log`] was called.
     pub fn take_log(&mut self) -> Vec<String> {
-        self.lines.as_mut().map(std::mem::take).unwrap_or_default()
+        self.lines.as_mut().map_or_default(std::mem::take)
     }
 
     /// Returns whether the readable log is enabled.

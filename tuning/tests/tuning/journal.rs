@@ -1,5 +1,6 @@
 //! Tests which journals the tuner accepts, and which files they can change.
 
+use std::assert_matches;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 use std::path::Path;
@@ -54,8 +55,8 @@ fn a_journal_that_another_user_could_have_supplied_is_refused() {
     let journal = root.path().join("journal");
     let link = root.path().join("link");
     let assert_refused = |path: &Path| {
-        assert!(matches!(rollback(&host, path), Err(JournalError::Untrusted)));
-        assert!(matches!(apply(&host, &[], path), Err(JournalError::Untrusted)));
+        assert_matches!(rollback(&host, path), Err(JournalError::Untrusted));
+        assert_matches!(apply(&host, &[], path), Err(JournalError::Untrusted));
         assert_eq!(host.number(BACKLOG), Some(4096));
         fs::remove_file(path).unwrap();
     };

@@ -178,7 +178,7 @@ fn add(totals: Totals, profile: &str) -> Result<Totals> {
             callee = name;
         } else if let Some(calls) = line.strip_prefix("calls=") {
             // A call from one allocator function to another is the same allocation.
-            if allocates(callee) && !allocates(function) {
+            if is_allocator(callee) && callee.contains("alloc") && !is_allocator(function) {
                 allocations += calls.split(' ').next().unwrap_or_default().parse::<u64>()?;
             }
             // The next line has the inclusive cost of these calls, which the callee also lists.
@@ -203,10 +203,11 @@ fn is_clock(function: &str) -> bool {
         .any(|name| function.contains(name))
 }
 
-/// Returns whether a function is an entry point of mimalloc or of the C library's allocator.
-fn allocates(function: &str) -> bool {
-    let name = function.trim_start_matches("mi_").trim_end_matches("_aligned");
-    ["malloc", "zalloc", "calloc", "realloc"].contains(&name)
+/// Returns whether a function belongs to mimalloc, whose entry points differ between its versions,
+/// or is an entry point of the C library's allocator.
+fn is_allocator(function: &str) -> bool {
+    function.trim_start_matches('_').starts_with("mi_")
+        || ["malloc", "calloc", "realloc"].contains(&function)
 }
 
 #[cfg(test)]
@@ -225,5 +226,20 @@ mod tests {
         // The functions' own instructions are 100, 60 and 9, and only `turn`'s calls allocate.
         assert_eq!(totals, Totals { instructions: 1169, allocations: 3, system_calls: 2 });
         assert!(add(Totals::default(), "version: 1\nevents: Dr\n").is_err());
+    }
+
+    #[test]
+    fn every_entry_point_that_allocates_is_counted() {
+        let allocations = |callee| {
+            let profile = format!("\nevents: Ir sysCount\nfn=turn\ncfn={callee}\ncalls=1 0\n0 1\n");
+            add(Totals::default(), &profile).unwrap().allocations
+        };
+
+        for callee in ["mi_wmalloc_small", "mi_wzalloc_small", "mi_realloc_aligned", "calloc"] {
+            assert_eq!(allocations(callee), 1, "{callee}");
+        }
+        for callee in ["mi_free_small_nonnull", "free", "alloc::raw_vec::finish_grow"] {
+            assert_eq!(allocations(callee), 0, "{callee}");
+        }
     }
 }

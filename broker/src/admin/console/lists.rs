@@ -72,7 +72,7 @@ pub(super) fn topics(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
         &figure_columns(),
         |(topic, _)| {
             // Finding these takes a pass over all figures, so only the page of one topic has them.
-            let storage = query.topic.as_ref().map(|_| snapshot.storage(topic)).unwrap_or_default();
+            let storage = query.topic.as_ref().map_or_default(|_| snapshot.storage(topic));
             let megabytes = |bytes: u64| format!("{} MB", bytes.div_ceil(1_000_000));
             json!({
                 "topic": &*topic.name,

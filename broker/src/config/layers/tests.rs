@@ -1,5 +1,7 @@
 //! Tests the precedence of layers, the warnings and the errors.
 
+use std::assert_matches;
+
 use millrace_replication::config_key::ConfigKind;
 
 use super::*;
@@ -312,7 +314,7 @@ fn error_names_the_setting_its_origin_and_the_valid_values() {
 
     // A setting is validated even if it has no effect.
     assert!(file("ssl.client.auth=maybe").is_err());
-    assert!(matches!(file("a=\\u12"), Err(ConfigError::Syntax { line: 1 })));
+    assert_matches!(file("a=\\u12"), Err(ConfigError::Syntax { line: 1 }));
 }
 
 #[test]

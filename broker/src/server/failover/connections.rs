@@ -55,7 +55,7 @@ impl fmt::Display for Target {
 /// Returns what shard 0 has published about the cluster.
 pub(super) fn cluster_view(setup: &Setup) -> Arc<ClusterView> {
     let counters = setup.shared.shard_counters.first().and_then(|counters| counters.get());
-    counters.map(|counters| counters.cluster.read()).unwrap_or_default()
+    counters.map_or_default(|counters| counters.cluster.read())
 }
 
 /// Returns the inter-broker listeners of the running brokers, and the voters' controller listeners.

@@ -105,6 +105,8 @@ fn check(directory: &Path) -> Result<(), DirectoryError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -120,11 +122,11 @@ mod tests {
         assert!(!dir.path().join(PROBE_FILE).exists());
 
         fs::remove_dir(metadata_log).unwrap();
-        assert!(matches!(check_all(&paths, true)[..], [DirectoryError::NoMetadataLog]));
+        assert_matches!(check_all(&paths, true)[..], [DirectoryError::NoMetadataLog]);
         assert!(check_all(&paths, false).is_empty());
 
         fs::remove_file(properties).unwrap();
-        assert!(matches!(check_all(&paths, false)[..], [DirectoryError::Missing(..)]));
+        assert_matches!(check_all(&paths, false)[..], [DirectoryError::Missing(..)]);
     }
 
     #[test]
@@ -134,6 +136,6 @@ mod tests {
         // Permissions would not stop root.
         fs::create_dir(dir.path().join(PROBE_FILE)).unwrap();
 
-        assert!(matches!(check(dir.path()), Err(DirectoryError::Unwritable(..))));
+        assert_matches!(check(dir.path()), Err(DirectoryError::Unwritable(..)));
     }
 }

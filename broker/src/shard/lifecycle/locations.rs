@@ -64,8 +64,7 @@ pub(super) struct Rules {
 
 /// Whether the node had registered log directories, and none of them is among `dirs`.
 pub(super) fn are_all_new(image: &Image, node: BrokerId, dirs: &[Option<Uuid>]) -> bool {
-    let registered =
-        image.broker(node).map(|broker| broker.log_dirs.as_slice()).unwrap_or_default();
+    let registered = image.broker(node).map_or_default(|broker| broker.log_dirs.as_slice());
     !registered.is_empty() && registered.iter().all(|id| !dirs.contains(&Some(*id)))
 }
 

@@ -138,7 +138,7 @@ impl Supervisor<'_> {
             Step::WriteWal(content) => Op::WriteWhole { token, path, content },
             Step::Remove => Op::Remove { token, path },
             Step::SyncRetired | Step::SyncRemoval => {
-                Op::SyncDir { token, path: path.parent().map(Path::to_owned).unwrap_or_default() }
+                Op::SyncDir { token, path: path.parent().map_or_default(Path::to_owned) }
             }
         };
         self.cx.ops.push(op);

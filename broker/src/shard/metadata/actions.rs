@@ -54,8 +54,7 @@ impl MetadataMut<'_> {
 
     /// Executes the controller's pending actions and resets its timer.
     pub(super) fn execute_actions(&mut self) {
-        let actions =
-            self.state.controller.as_mut().map(Controller::take_actions).unwrap_or_default();
+        let actions = self.state.controller.as_mut().map_or_default(Controller::take_actions);
         for action in actions {
             self.execute(action);
         }
@@ -79,9 +78,8 @@ impl MetadataMut<'_> {
     pub(super) fn execute(&mut self, action: ControllerAction) {
         match action {
             ControllerAction::Response(PendingResponse { ticket, response, wait_ms }) => {
-                let spent = || {
-                    self.state.controller.as_mut().map(Controller::take_totals).unwrap_or_default()
-                };
+                let spent =
+                    || self.state.controller.as_mut().map_or_default(Controller::take_totals);
                 self.network.record_mutations(self.cx.now.mono, spent);
                 self.cx.respond_admin(ticket, response, wait_ms);
             }

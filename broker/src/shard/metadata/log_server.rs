@@ -195,8 +195,7 @@ impl MetadataMut<'_> {
 
     /// Records a joining node as a candidate, and returns whether it may become a voter now.
     fn accepts_voter(&mut self, now: Mono, id: BrokerId) -> bool {
-        let voters =
-            self.state.quorum_log().map(|log| log.quorum().voters().clone()).unwrap_or_default();
+        let voters = self.state.quorum_log().map_or_default(|log| log.quorum().voters().clone());
 
         let candidates = &mut self.state.log_server.candidates;
         candidates.insert(id, now);

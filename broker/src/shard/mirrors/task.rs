@@ -109,9 +109,8 @@ impl Task {
     pub(super) fn new(cx: &Context, mirror: Mirror, ended: &mut [Self]) -> Self {
         let now = cx.now.mono;
         let mut previous = ended.iter_mut().find(|task| task.mirror.name == mirror.name);
-        let history = previous.as_mut().map(|task| task.history.carry_over()).unwrap_or_default();
-        let mut partitions =
-            previous.map(|task| std::mem::take(&mut task.partitions)).unwrap_or_default();
+        let history = previous.as_mut().map_or_default(|task| task.history.carry_over());
+        let mut partitions = previous.map_or_default(|task| std::mem::take(&mut task.partitions));
         for partition in partitions.values_mut() {
             // No leader has epoch -1, so `apply_image` sets the partition up again.
             partition.renew(-1, now);

@@ -475,8 +475,7 @@ impl Network {
             (None, Err(_)) => return,
         };
 
-        let host =
-            self.peers.links.get(&channel).map(|link| link.route.host.clone()).unwrap_or_default();
+        let host = self.peers.links.get(&channel).map_or_default(|link| link.route.host.clone());
         let security = self.new_peer_security(cx, channel, socket, &host);
         let Some(link) = self.peers.links.get_mut(&channel) else {
             debug_assert!(false, "{channel:?} was just found among the links");

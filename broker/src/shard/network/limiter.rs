@@ -311,6 +311,8 @@ impl Samples {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const WAITING_MAX: usize = 1024;
@@ -478,6 +480,6 @@ mod tests {
         assert_eq!(limiter.deadline(), Some(at(10).plus_ms(NEVER_MS)));
 
         limiter.set_limits(limits());
-        assert!(matches!(limiter.next(at(11)), Some(Verdict::Admitted(_))));
+        assert_matches!(limiter.next(at(11)), Some(Verdict::Admitted(_)));
     }
 }

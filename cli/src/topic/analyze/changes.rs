@@ -192,8 +192,7 @@ impl Layout {
         }
 
         let Some(count) = self.partitions else {
-            let merge =
-                self.merge_ms.map(|ms| format!(" --set {MERGE_MS}={ms}")).unwrap_or_default();
+            let merge = self.merge_ms.map_or_default(|ms| format!(" --set {MERGE_MS}={ms}"));
             let codec = self.codec.name();
             return format!("millrace topic alter {name} --set {COMPRESSION_TYPE}={codec}{merge}");
         };
@@ -202,7 +201,7 @@ impl Layout {
         format!(
             "millrace topic create {name}-merged --partitions {count} --replication-factor {} --preset logs{}",
             settings.replicas,
-            merge_ms.map(|ms| format!(" --config {MERGE_MS}={ms}")).unwrap_or_default()
+            merge_ms.map_or_default(|ms| format!(" --config {MERGE_MS}={ms}"))
         )
     }
 

@@ -116,7 +116,7 @@ impl<M: Send + 'static> SegmentFiles<M> {
 
     /// Translates a log's listing. If it has lengths, the catalog adopts it.
     pub(super) fn on_listed(&mut self, token: Token, mut result: Result<Vec<DirEntry>, IoError>) {
-        let hidden = result.as_mut().map(listing::translate).unwrap_or_default();
+        let hidden = result.as_mut().map_or_default(listing::translate);
         let lookup = &self.lookups[&token];
         let has_failed = result.as_ref().is_err_and(|error| error.kind != IoErrorKind::NotFound);
         if has_failed || !lookup.has_lengths {

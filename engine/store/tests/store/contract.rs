@@ -62,7 +62,7 @@ fn keys(store: &Client, prefix: &str, token: Option<String>) -> Vec<String> {
     let Ok(StoreResponse::Keys(page, next)) = call(store, prefix, List(token)) else {
         panic!("{prefix} is not listed")
     };
-    [page, next.map(|next| keys(store, prefix, Some(next))).unwrap_or_default()].concat()
+    [page, next.map_or_default(|next| keys(store, prefix, Some(next)))].concat()
 }
 
 /// Checks that exactly one of several concurrent writes with the same condition succeeds.

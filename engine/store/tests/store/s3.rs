@@ -346,6 +346,16 @@ fn a_bulk_deletion_fails_if_one_key_does() {
 }
 
 #[test]
+fn a_bulk_deletion_is_rejected_if_xml_cannot_represent_a_key() {
+    let s3 = Mock::start(|_| ("200 OK", "<DeleteResult/>".to_owned()));
+    let store = client(&s3, &KEYS);
+    assert_eq!(call(&store, "", DeleteMany(vec!["a".to_owned()])), Ok(Done));
+
+    let error = call(&store, "", DeleteMany(vec!["a\u{1}".to_owned()])).unwrap_err();
+    assert_eq!(error.kind, Rejected, "{error:?}");
+}
+
+#[test]
 fn a_policy_may_require_header_authentication() {
     let s3 = Mock::start(|request| {
         let has_header = request.contains("\r\nauthorization: AWS4-HMAC-SHA256 ");

@@ -1,5 +1,6 @@
 //! Contract tests for file operations.
 
+use std::assert_matches;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::process::Command;
@@ -127,7 +128,7 @@ pub(crate) fn operations_beyond_submission_queue_all_complete(backend: Backend) 
     }
 
     for _ in 0..content.len() {
-        assert!(matches!(rig.next(), Completion::Wrote { result: Ok(()), .. }));
+        assert_matches!(rig.next(), Completion::Wrote { result: Ok(()), .. });
     }
     assert_eq!(rig.read(&file, 0, 3000), Ok(content));
 }

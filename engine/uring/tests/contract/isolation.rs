@@ -1,5 +1,6 @@
 //! Work that blocks its helper threads does not delay other classes of work.
 
+use std::assert_matches;
 use std::process::Command;
 use std::sync::mpsc::channel;
 
@@ -57,6 +58,6 @@ pub(crate) fn handshakes_do_not_wait_for_requests(backend: Backend) {
     for class in [WorkClass::IncomingHandshake, WorkClass::OutgoingHandshake] {
         let token = rig.token();
         rig.ops.push(Op::ComputeOffloaded { token, work: Work::new((), drop).with_class(class) });
-        assert!(matches!(rig.next(), Completion::Computed { token: done, .. } if done == token));
+        assert_matches!(rig.next(), Completion::Computed { token: done, .. } if done == token);
     }
 }

@@ -1,5 +1,6 @@
 //! Contract tests for connections.
 
+use std::assert_matches;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::thread;
@@ -348,7 +349,7 @@ pub(crate) fn a_file_that_is_too_short_breaks_the_connection(backend: Backend) {
     let chunks = vec![Chunk::File { file, position: 5, length: 50 }];
     rig.ops.push(Op::Send { socket, chunks });
     let reason = closed(&mut rig, socket);
-    assert!(matches!(reason, CloseReason::Error(_)), "{reason:?}");
+    assert_matches!(reason, CloseReason::Error(_));
 }
 
 fn closed(rig: &mut Rig, socket: SocketId) -> CloseReason {

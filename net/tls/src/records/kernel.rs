@@ -76,7 +76,7 @@ impl Records {
 
     /// Takes the chunks queued for the kernel, which must be sent after all records encrypted here.
     pub(crate) fn take_offloaded(&mut self) -> Vec<Chunk> {
-        self.offload.as_mut().map(|offload| std::mem::take(&mut offload.chunks)).unwrap_or_default()
+        self.offload.as_mut().map_or_default(|offload| std::mem::take(&mut offload.chunks))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests a TLS channel between a connection and a mock driver. The connection must see the same
 //! events as on a plaintext socket, and only one window of a response may be in memory.
 
+use std::assert_matches;
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
@@ -407,7 +408,7 @@ fn a_client_that_floods_its_handshake_is_stopped() {
     let mut ops: Vec<Op<()>> = Vec::new();
     harness.channel.on_received(&hello, &harness.pool);
     assert!(harness.channel.next(&harness.pool, &mut harness.channel_ops, &mut ops).is_none());
-    assert!(matches!(ops.pop(), Some(Op::ComputeOffloaded { .. })));
+    assert_matches!(ops.pop(), Some(Op::ComputeOffloaded { .. }));
 
     let mut bytes = 0;
     while !matches!(ops.pop(), Some(Op::ReceiveStop { .. })) {
@@ -438,7 +439,7 @@ fn plaintext_request_gets_an_alert_and_a_helpful_error() {
     );
     let Some(Op::Send { chunks, .. }) = ops.first() else { panic!("no alert") };
     // A record of type 21 is an alert.
-    assert!(matches!(&chunks[0], Chunk::Bytes(bytes) if bytes.starts_with(&[21, 3])));
+    assert_matches!(&chunks[0], Chunk::Bytes(bytes) if bytes.starts_with(&[21, 3]));
 
     harness.channel.on_sent();
     harness.run(Vec::new());

@@ -53,7 +53,7 @@ impl Planner<'_> {
 
         let sender = self.find_classic(request, id).map_err(refuse)?;
         let metadata =
-            request.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
+            request.protocols.first().map_or_default(|protocol| protocol.metadata.clone());
         let Some(subscription) = subscription::parse(&metadata) else {
             // Kafka leaves the member id empty in this response.
             return Err(Box::new(refuse_join("", ErrorCode::InconsistentGroupProtocol)));

@@ -143,7 +143,7 @@ impl Planner<'_> {
             client_host: member.client_host.clone(),
             rebalance_timeout: member.rebalance_timeout_ms,
             session_timeout: classic.map_or(0, |classic| classic.session_timeout_ms),
-            subscription: selected.map(|protocol| protocol.metadata.clone()).unwrap_or_default(),
+            subscription: selected.map_or_default(|protocol| protocol.metadata.clone()),
             assignment: assignment(member, self.image),
         }
     }

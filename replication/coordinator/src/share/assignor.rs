@@ -38,7 +38,7 @@ pub(crate) fn assign(members: &Subscribers<'_>, assignable: &Target) -> BTreeMap
 
     for pool in pools(&subscribers) {
         let previous = pool.members.iter().map(|&member| {
-            subscribers[member].target.map(|target| pool.partitions_in(target)).unwrap_or_default()
+            subscribers[member].target.map_or_default(|target| pool.partitions_in(target))
         });
         let assigned = spread(&pool.partitions_in(assignable), previous.collect());
 

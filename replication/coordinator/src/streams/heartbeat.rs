@@ -509,7 +509,7 @@ fn assign<'a>(
         let candidate = Candidate {
             process: &assignee.member.process_id,
             tags: settings.rack_aware_tags.iter().map(|key| tag(assignee.member, key)).collect(),
-            before: assignee.target.map(Target::tasks).unwrap_or_default(),
+            before: assignee.target.map_or_default(Target::tasks),
             on_disk: offsets
                 .map(|task| ((&*task.subtopology_id, task.partition), task.offset))
                 .collect(),

@@ -230,7 +230,7 @@ impl Current {
             return self.clone();
         }
 
-        let mut missing = target.map(Target::tasks).unwrap_or_default();
+        let mut missing = target.map_or_default(Target::tasks);
         let mut kept = Tasks::new();
         let mut revoked = Tasks::new();
         for ((role, task), epoch) in self.assigned_entries() {

@@ -91,7 +91,7 @@ impl Bench {
 pub(super) fn assigned_partitions(response: &ConsumerGroupHeartbeatResponse) -> AssignedPartitions {
     let assignment = response.assignment.as_ref()?;
     let topic = assignment.topic_partitions.iter().find(|topic| topic.topic_id == topic_id("t"));
-    Some(topic.map(|topic| topic.partitions.clone()).unwrap_or_default())
+    Some(topic.map_or_default(|topic| topic.partitions.clone()))
 }
 
 fn error(response: &ConsumerGroupHeartbeatResponse) -> ErrorCode {

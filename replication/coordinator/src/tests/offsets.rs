@@ -3,6 +3,8 @@
 //! A commit with an empty member id and generation -1 comes from outside the group, and a fetch
 //! returns -1 if there is no offset. Retention is a week and is checked every 600,000 ms.
 
+use std::assert_matches;
+
 use millrace_net::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
@@ -369,7 +371,7 @@ fn offsets_without_members_expire_a_week_after_the_commit() {
     bench.advance_ms(DAY_MS + 600_000);
     assert_eq!(bench.fetch(), -1);
     assert_eq!(bench.coordinator.group_count(), 0);
-    assert!(matches!(bench.log.last(), Some(GroupRecord::Group(_, None))));
+    assert_matches!(bench.log.last(), Some(GroupRecord::Group(_, None)));
 }
 
 #[test]

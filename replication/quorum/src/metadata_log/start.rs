@@ -202,7 +202,7 @@ impl Starting {
 
     fn on_snapshot(&mut self, result: Result<Bytes, IoError>) -> Result<(), StartError> {
         self.pending -= 1;
-        let name = self.snapshot.map(snapshot_name).unwrap_or_default();
+        let name = self.snapshot.map_or_default(snapshot_name);
         self.content =
             result.map_err(|error| StartError::UnreadableFile { name: name.clone(), error })?;
         if super::is_complete(&self.content) {

@@ -629,7 +629,7 @@ impl Node {
     }
 
     pub(super) fn cluster_id(&self) -> String {
-        self.shards.first().map(|shard| shard.cluster_id().to_string()).unwrap_or_default()
+        self.shards.first().map_or_default(|shard| shard.cluster_id().to_string())
     }
 
     pub(super) fn share_state_failures(&self) -> u64 {

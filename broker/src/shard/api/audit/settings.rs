@@ -58,8 +58,7 @@ fn add_setting(
 
     let shown = |value| shown_value(resource.kind, name, value);
     let previous = changes.image.config(resource).and_then(|settings| settings.get(name));
-    let previous =
-        previous.map(|value| format!(" (was {})", shown(Some(value)))).unwrap_or_default();
+    let previous = previous.map_or_default(|value| format!(" (was {})", shown(Some(value))));
     let value = shown(value);
 
     let name = shortened(name);

@@ -117,7 +117,7 @@ impl Handler<'_> {
 
     fn hmac_of(&self, token: &DelegationToken) -> Bytes {
         let config = self.cx.setup.security.delegation.as_ref();
-        config.map(|config| config.key.secret_of(&token.token_id)).unwrap_or_default().into()
+        config.map_or_default(|config| config.key.secret_of(&token.token_id)).into()
     }
 
     /// Creates a token for the client or, if the client is authorized, for another owner.

@@ -81,7 +81,7 @@ impl Handler<'_> {
         Requester {
             client_id: client.and_then(|client| client.client_id()).unwrap_or_default().to_owned(),
             // This is how Java formats an address without a host name.
-            client_host: client.map(|client| format!("/{}", client.peer.ip())).unwrap_or_default(),
+            client_host: client.map_or_default(|client| format!("/{}", client.peer.ip())),
             version: to.version,
         }
     }

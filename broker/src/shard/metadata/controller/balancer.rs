@@ -186,7 +186,7 @@ impl BalancerHost {
     fn log_status(&mut self, mode: Mode, status: Status) {
         debug!(target: target::CONTROLLER, "the balancer's round has ended: {status:?}");
         let previous = self.logged.take().filter(|(logged_mode, _)| *logged_mode == mode);
-        let previous = previous.map(|(_, status)| status).unwrap_or_default();
+        let previous = previous.map_or_default(|(_, status)| status);
 
         for obstacle in status.obstacles.iter().filter(|new| !previous.obstacles.contains(new)) {
             if mode == Mode::On {

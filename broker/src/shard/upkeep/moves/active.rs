@@ -382,7 +382,7 @@ pub(super) struct NoSpace {
 pub(super) fn check_space(cx: &Context, dir: usize, log: &Log) -> Result<(), NoSpace> {
     let free =
         cx.disk_space.get(dir).copied().flatten().map_or(u64::MAX, |space| space.bytes_usable);
-    let usage = cx.disk_budgets.get(dir).map(|budget| budget.usage()).unwrap_or_default();
+    let usage = cx.disk_budgets.get(dir).map_or_default(|budget| budget.usage());
     let free = free.min(usage.growth_bytes_max()).min(room_for_moves(cx, dir));
     let needed = stored_bytes(cx, log);
     if needed > free { Err(NoSpace { needed, free }) } else { Ok(()) }

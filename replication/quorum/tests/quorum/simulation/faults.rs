@@ -141,7 +141,7 @@ impl World {
     /// Returns the voters whose disks are lost, and which therefore never respond.
     fn dead_voters(&self, leader: usize) -> Vec<VoterKey> {
         let quorum = self.nodes[leader].quorum.as_ref();
-        let voters = quorum.map(|quorum| quorum.voters().all.clone()).unwrap_or_default();
+        let voters = quorum.map_or_default(|quorum| quorum.voters().all.clone());
         voters.iter().map(key_of).filter(|key| self.is_disk_lost(*key)).collect()
     }
 

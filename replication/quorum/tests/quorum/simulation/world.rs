@@ -531,7 +531,7 @@ impl World {
         match action {
             Action::Store(election) => {
                 let quorum = self.nodes[node].quorum.as_ref();
-                let voters = quorum.map(|quorum| quorum.voters().clone()).unwrap_or_default();
+                let voters = quorum.map_or_default(|quorum| quorum.voters().clone());
                 self.begin(node, Done::Stored(election, voters));
             }
             Action::TruncateTo(end) => {

@@ -49,7 +49,7 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
 fn voters(run: &Run) -> Vec<Voter> {
     let quorums = run.cluster.nodes.iter().filter_map(Node::quorum);
     let newest = quorums.max_by_key(|quorum| (quorum.log().end().epoch, quorum.log().end().offset));
-    newest.map(|quorum| quorum.voters().all.clone()).unwrap_or_default()
+    newest.map_or_default(|quorum| quorum.voters().all.clone())
 }
 
 fn votes(run: &Run, node: usize) -> bool {

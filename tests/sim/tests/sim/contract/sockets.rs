@@ -1,5 +1,7 @@
 //! Contract scenarios for connections.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use millrace_io::{Chunk, CloseReason, Completion, Op, SocketId};
 
@@ -132,7 +134,7 @@ pub(crate) fn single_bytes_arrive_at_the_end_of_a_slow_large_frame_and_after_it(
 
     assert_eq!(rig.client_send(client, &data[sent..]), 1);
     let events = turns_until(rig, Vec::new(), |completions| !completions.is_empty());
-    assert!(matches!(&events[..], [Completion::Filled { buffer, .. }] if buffer[..] == data));
+    assert_matches!(&events[..], [Completion::Filled { buffer, .. }] if buffer[..] == data);
 
     rig.turn(SHARD, &mut vec![Op::Receive { socket }], 1, &mut Vec::new());
     rig.client_send(client, b"next");

@@ -18,15 +18,15 @@ jobs:
       # Every part of the soak must have passed at this commit.
       - run: git fetch origin 'refs/notes/*:refs/notes/*' && .ci/soak --status
       - run: |
-          rustup toolchain install 1.95 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
+          rustup default 1.100
           sudo apt-get update
           sudo apt-get install --yes buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross protobuf-compiler
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/setup-java@v6
         with:
           distribution: temurin
-          java-version: 17
+          java-version: 25
       # The script first checks that the tag names the version.
       - run: deploy/release.sh
         env:

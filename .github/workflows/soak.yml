@@ -25,19 +25,19 @@ jobs:
           fetch-depth: 0
       - run: git fetch origin 'refs/notes/*:refs/notes/*'
       - run: |
-          rustup toolchain install 1.95 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
+          rustup default 1.100
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-java@v6
         with:
           distribution: temurin
-          java-version: 17
+          java-version: 25
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - uses: actions/setup-go@v7
         with:
           go-version-file: tests/interop/go/go.mod

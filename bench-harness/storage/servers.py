@@ -14,7 +14,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from kafka.record.default_records import DefaultRecordBatchBuilder  # type: ignore[import-not-found]
+from kafka.record.default_records import DefaultRecordBatchBuilder  # type: ignore[import-untyped]
 
 INTEROP = Path(__file__).resolve().parents[2] / "tests/interop"
 # A segment closes when a record is this much newer than its first one.

@@ -26,7 +26,7 @@ def engine() -> Iterator[None]:
     finally:
         for name in podman("ps", "--all", "--format={{.Names}}").split():
             with (LOGS / f"podman-{name}.log").open("w") as log:
-                subprocess.run(["podman", "logs", name], stdout=log, stderr=log)
+                subprocess.run(["podman", "logs", name], stdout=log, stderr=log, check=False)
         remove_all()
 
 
@@ -43,7 +43,7 @@ def check_confinement(container: str) -> None:
 
 @engine()
 def image() -> None:
-    limits = "--read-only --read-only-tmpfs=false --cap-drop=all --memory=512m --cpus=1".split()
+    limits = ["--read-only", "--read-only-tmpfs=false", "--cap-drop=all", "--memory=512m", "--cpus=1"]
     ports = ["--publish=127.0.0.1:9092:9092", "--publish=127.0.0.1:9095:9095"]
     for driver, profile in [("epoll", []), ("io_uring", ["--security-opt=seccomp=docs/seccomp.json"])]:
         step(f"a confined container uses {driver}, and sees its memory limit")

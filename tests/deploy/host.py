@@ -35,7 +35,7 @@ numbers = itertools.count(2)
 
 
 def run(*command: str | Path, text: str = "") -> str:
-    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=300)
+    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=300, check=False)
     if done.returncode != 0:
         raise RuntimeError(f"{command[0]} exited with {done.returncode}: {done.stdout}{done.stderr}")
     return done.stdout
@@ -68,7 +68,7 @@ def background(action: Callable[..., Any], *arguments: Any) -> threading.Thread:
     def guarded() -> None:
         try:
             action(*arguments)
-        except Exception:
+        except Exception:  # noqa: BLE001 - Any error fails the scenario.
             faults.append(traceback.format_exc())
 
     thread = threading.Thread(target=guarded, daemon=True)
@@ -114,8 +114,11 @@ def build_image(program: str) -> None:
     (WORK / "context/volume/data").mkdir(parents=True)
     image_command.extend(run(sys.executable, ".ci/image.py", WORK / "context", IMAGE, "native").split())
     shutil.copy(program, IMAGE / "bin/millrace")
-    for library in re.findall(r"/\S+", subprocess.run(["ldd", program], capture_output=True, text=True).stdout):
-        run("install", "-D", library, f"{IMAGE}{library}")
+    # ldd fails for a static program, which needs no library.
+    libraries = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
+    # The cache names the libraries outside the default directories, such as those of a newer GCC.
+    for file in ["/etc/ld.so.cache", *re.findall(r"/\S+", libraries)]:
+        run("install", "-D", file, f"{IMAGE}{file}")
     run("install", "-D", "/dev/null", IMAGE / "dev/urandom")
     (IMAGE / "proc").mkdir()
     (IMAGE / "etc/resolv.conf").write_text(f"nameserver {GATEWAY}\nsearch svc.cluster.local\noptions ndots:5\n")

@@ -43,7 +43,7 @@ def main() -> int:
         try:
             SCENARIOS[name]()
             assert not host.faults, host.faults
-        except Exception:
+        except Exception:  # noqa: BLE001 - Any error is reported with the logs.
             for log in sorted(host.LOGS.glob(f"{name.partition('-')[0]}*")):
                 print(f"--- {log}", *log.read_text().splitlines()[-12:], sep="\n")
             traceback.print_exc()

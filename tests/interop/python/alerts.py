@@ -9,7 +9,7 @@ import subprocess
 import urllib.parse
 import urllib.request
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from broker import INTEROP, Process, run, wait
 from monitoring import PROMETHEUS, certificates, serve
@@ -34,7 +34,7 @@ class Prometheus:
             "scrape_configs": [{"job_name": "logs", "static_configs": [{"targets": targets}]}],
         }))
 
-    def __enter__(self) -> "Prometheus":
+    def __enter__(self) -> Self:
         command = [PROMETHEUS, f"--web.listen-address={self.address}", "--config.file=prometheus.yml",
                    "--storage.tsdb.path=tsdb"]
         self.process = Process("prometheus", command, self.cluster.folder, cwd=self.cluster.folder)

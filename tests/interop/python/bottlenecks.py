@@ -73,11 +73,12 @@ def producing(it: Cluster, rate: int, partition: int | None = None, **settings: 
 
 @contextlib.contextmanager
 def thin_link() -> Iterator[None]:
-    subprocess.run("tc qdisc add dev lo root tbf rate 4mbit burst 8k latency 50ms".split(), check=True)
+    limit = ["tbf", "rate", "4mbit", "burst", "8k", "latency", "50ms"]
+    subprocess.run(["tc", "qdisc", "add", "dev", "lo", "root", *limit], check=True)
     try:
         yield
     finally:
-        subprocess.run("tc qdisc del dev lo root".split(), check=True)
+        subprocess.run(["tc", "qdisc", "del", "dev", "lo", "root"], check=True)
 
 
 def expect(it: Cluster, bottleneck: str, *parts: str) -> None:
@@ -157,5 +158,5 @@ SITUATIONS = [nothing_is_wrong, the_disk_is_slower_than_the_producers, producers
 if os.environ.get("BOTTLENECKS_PID") != str(os.getpid()):
     os.environ["BOTTLENECKS_PID"] = str(os.getpid())
     os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv])
-subprocess.run("ip link set lo up mtu 1500".split(), check=True)
+subprocess.run(["ip", "link", "set", "lo", "up", "mtu", "1500"], check=True)
 run(lambda folder: play(SITUATIONS, folder, at_once=1))

@@ -30,7 +30,7 @@ class Connection:
         self.socket = socket.create_connection(("127.0.0.1", node.port), timeout=60)
         self.input = self.socket.makefile("rb")
 
-    def send(self, key: int, version: int, body: bytes) -> "Connection":
+    def send(self, key: int, version: int, body: bytes) -> Connection:
         request = struct.pack(">hhi", key, version, 0) + string("disruptions") + body
         self.socket.sendall(struct.pack(">i", len(request)) + request)
         return self

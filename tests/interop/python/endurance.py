@@ -149,7 +149,7 @@ class Report:
     def continuing(self) -> Iterator[None]:
         try:
             yield
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - Any error fails the run.
             traceback.print_exc()
             self.fail(repr(error))
 
@@ -320,9 +320,9 @@ class Monitor:
 
     def read_node(self, node: Node) -> Sample:
         process = node.process
-        if metrics := re.findall(r"^millrace_(\w+)_total (\d+)$", node.get("/metrics"), re.MULTILINE):
-            if process is node.process:
-                self.counters[process] = Counter({name: int(value) for name, value in metrics})
+        metrics = re.findall(r"^millrace_(\w+)_total (\d+)$", node.get("/metrics"), re.MULTILINE)
+        if metrics and process is node.process:
+            self.counters[process] = Counter({name: int(value) for name, value in metrics})
 
         # The files of the cache have no names, so it counts as full.
         sample = {f"{name_of(node)} disk MB": (disk_bytes(node.data) + CACHE_BYTES) // 10**6}

@@ -22,7 +22,8 @@ ONE_ROUND = "--warmup 0 --pairs 1 --duration 2"
 
 def bench(*words: str) -> subprocess.CompletedProcess[str]:
     clients = {"KAFKA_HOME": os.path.dirname(kafka_libs()), "PYTHON": sys.executable}
-    return subprocess.run([BENCH, *words], capture_output=True, text=True, timeout=240, env=os.environ | clients)
+    environment = os.environ | clients
+    return subprocess.run([BENCH, *words], capture_output=True, text=True, timeout=240, env=environment, check=False)
 
 
 def measure(it: Cluster, flags: str) -> Any:
@@ -51,7 +52,7 @@ def openmessaging_settings_run_on_three_nodes(it: Cluster) -> None:
     pairs = list(zip(sorted(files.glob("drivers/*")), itertools.cycle(sorted(files.glob("workloads/*")))))
     arguments = [it.config()["bootstrap.servers"], "5000", *itertools.chain(*pairs)]
     command = java(f"{INTEROP}/java/OpenMessaging.java", *arguments, heap="512m")
-    done = subprocess.run(command, capture_output=True, text=True, timeout=400)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
     it.checks.equal(f"verified runs: {done.stderr[-3000:]}", done.stdout.count("5000 records verified"), 4)
 
 

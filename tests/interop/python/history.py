@@ -68,7 +68,7 @@ class History:
         rest = self.batch[8:12] + bytes(4) + self.batch[16:]
         return b"".join(struct.pack(">q", base) + rest for base in range(offset, offset + count))
 
-    def write(self, data: Path, replays: Sequence["Replay"], expiring_ms: Sequence[int]) -> None:
+    def write(self, data: Path, replays: Sequence[Replay], expiring_ms: Sequence[int]) -> None:
         """Replaces the topic's logs in a log directory. The first segments end at the times `expiring_ms`."""
         for name, content in self.templates.items():
             (data.parent / name).write_bytes(content)

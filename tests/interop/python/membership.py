@@ -253,7 +253,8 @@ def stored_objects(it):
 def await_idle(it, copy):
     it.wait("the copy stays idle", lambda: "this node is a copy and stays idle" in copy.said())
     command = [copy.program, "health", "insync", "--admin", f"127.0.0.1:{copy.admin_port}"]
-    it.wait("/insync says why", lambda: "is a copy" in subprocess.run(command, capture_output=True, text=True).stderr)
+    it.wait("/insync says why",
+            lambda: "is a copy" in subprocess.run(command, capture_output=True, text=True, check=False).stderr)
 
 
 def copies_with_their_own_list_replace_no_original(it):

@@ -23,7 +23,8 @@ QUICK = {"log.flush.start.offset.checkpoint.interval.ms": 300, "millrace.group.m
 
 
 def promtool(it: Cluster, *arguments: str | Path, text: str = "", status: int = 0) -> str:
-    done = subprocess.run([PROMETHEUS.with_name("promtool"), *arguments], input=text, capture_output=True, text=True)
+    command = [PROMETHEUS.with_name("promtool"), *arguments]
+    done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
     it.checks.equal(f"promtool {arguments}: {done.stdout}{done.stderr}", done.returncode, status)
     return done.stdout + done.stderr
 

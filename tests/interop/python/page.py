@@ -12,7 +12,7 @@ import subprocess
 import threading
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from broker import run
 from confluent_kafka import Producer, TopicPartition
@@ -39,7 +39,7 @@ class Browser:
         self.call("Runtime.enable")
         self.resize(1280)
 
-    def __enter__(self) -> "Browser":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -57,7 +57,8 @@ class Runbook:
             "ADMIN": f"127.0.0.1:{node.admin_port}", **variables,
         }
         command = ["timeout", "90", "bash", "-c", PRELUDE + self.blocks[index]]
-        done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+                              check=False)
         self.cluster.checks.equal(f"the status of\n{self.blocks[index]}{done.stdout}", done.returncode, 0)
         return done.stdout
 

@@ -24,7 +24,8 @@ TIMEOUT_SECONDS = 60
 
 def client(program: str, *options: str) -> Client:
     def millrace(words: str, text: str = "") -> str:
-        done = subprocess.run([program, *words.split(), *options], input=text, capture_output=True, text=True)
+        command = [program, *words.split(), *options]
+        done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
         if done.returncode != 0:
             raise RuntimeError(f"millrace {words} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
         return done.stdout

@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from broker import INTEROP, START_SECONDS, Process, java, run
 from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
@@ -78,7 +78,7 @@ class Minio:
         """Counts objects in MinIO's own files, so that the count does not depend on Millrace's listing."""
         return sum("xl.meta" in files and path.endswith(suffix) for path, _, files in os.walk(self.objects / "topics"))
 
-    def __enter__(self) -> "Minio":
+    def __enter__(self) -> Self:
         self.start()
         return self
 
@@ -99,7 +99,7 @@ def command(cluster: Cluster, *arguments: str, wrapper: Sequence[str] = ()) -> s
     config = Path(cluster.folder, "server.properties")
     config.write_text("".join(f"{name}={it}\n" for name, it in cluster.settings.items()))
     line = [*wrapper, MILLRACE, "tier", *arguments, "--config", str(config), "--json"]
-    return subprocess.run(line, capture_output=True, text=True, timeout=120)
+    return subprocess.run(line, capture_output=True, text=True, timeout=120, check=False)
 
 
 def tier(cluster: Cluster, *arguments: str) -> dict[str, Any]:

@@ -19,8 +19,9 @@ def medians_of_thirds(samples: Sequence[Sample], name: str) -> list[float]:
 def plot(path: Path, samples: Sequence[Sample], units: Sequence[str], marks: Sequence[float]) -> None:
     """Writes an SVG file with a panel for the series that end in each unit, and a vertical line at each mark."""
     seconds = samples[-1]["seconds"] or 1
-    parts = [f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH + 2 * MARGIN}" font-family="sans-serif" '
-             f'font-size="12" height="{len(units) * (HEIGHT + MARGIN)}"><rect width="100%" height="100%" fill="#fff"/>']
+    header = (f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH + 2 * MARGIN}" font-family="sans-serif" '
+              f'font-size="12" height="{len(units) * (HEIGHT + MARGIN)}">')
+    parts = [header + '<rect width="100%" height="100%" fill="#fff"/>']
     for row, unit in enumerate(units):
         names = sorted({name for sample in samples for name in sample if name.endswith(unit)})
         peak = max([1, *(sample.get(name, 0) for sample in samples for name in names)])

@@ -42,7 +42,7 @@ class Load:
     def guard(self, work: Callable[[], None]) -> None:
         try:
             work()
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - Any error fails the test.
             self.failures.append(error)
 
     def check(self) -> None:

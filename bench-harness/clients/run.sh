@@ -9,7 +9,7 @@ client=$1 role=$2
 shift 2
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/millrace-bench
 kafka_version=4.3.1
-confluent_version=2.16.1
+confluent_version=2.16.2
 
 # once DIRECTORY FUNCTION: calls the function with the directory, unless an earlier call has succeeded.
 once() {

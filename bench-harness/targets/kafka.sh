@@ -32,7 +32,7 @@ fetch() {
         echo '<groupId>millrace.bench</groupId><artifactId>kafka</artifactId><version>1</version>'
         echo '<packaging>pom</packaging><dependencies>'
         for dependency in "org.apache.kafka kafka_2.13 $version" \
-            "org.apache.logging.log4j log4j-core 2.24.3" "org.apache.logging.log4j log4j-slf4j-impl 2.24.3"; do
+            "org.apache.logging.log4j log4j-core 2.26.1" "org.apache.logging.log4j log4j-slf4j-impl 2.26.1"; do
             set -- $dependency
             echo "<dependency><groupId>$1</groupId><artifactId>$2</artifactId><version>$3</version></dependency>"
         done

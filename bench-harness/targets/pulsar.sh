@@ -4,7 +4,7 @@
 #
 # usage: pulsar.sh DATADIR PORT WEB_PORT BOOKIE_PORT
 # It makes DATADIR/ready once it serves. PULSAR_HOME names an unpacked distribution. Without it, that of PULSAR_VERSION
-# (default 4.0.6) is fetched by Maven into ~/.cache/millrace-bench, once. PULSAR_MEM has the JVM's memory (default 1g
+# (default 4.0.8) is fetched by Maven into ~/.cache/millrace-bench, once. PULSAR_MEM has the JVM's memory (default 1g
 # of heap and 1g beside it); PULSAR_SYNC=true has the journal synced.
 # BENCH_ADDRESS replaces 127.0.0.1. With PULSAR_ZOOKEEPER=HOST:PORT, the node is a broker and a bookie of a cluster that
 # stores three copies. The node with BENCH_NODE=1 also runs ZooKeeper.
@@ -12,7 +12,7 @@ set -euo pipefail
 [ $# -eq 4 ] || { sed -n '2,10p' "$0"; exit 2; }
 mkdir -p "$1"
 data=$(cd "$1" && pwd)
-version=${PULSAR_VERSION:-4.0.6}
+version=${PULSAR_VERSION:-4.0.8}
 home=${PULSAR_HOME:-${XDG_CACHE_HOME:-$HOME/.cache}/millrace-bench/pulsar-$version}
 if [ -z "${PULSAR_HOME:-}" ] && [ ! -d "$home" ]; then
     echo "fetching Apache Pulsar $version" >&2

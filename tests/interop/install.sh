@@ -6,7 +6,7 @@
 #          telegraf rust, which take minutes to build; flink chromium podman debian testcontainers
 # The cache is $INTEROP_CACHE (default target/interop-cache); Kafka's jars go to $KAFKA_HOME
 # (default: kafka/ in the cache). What is there already is kept. Needs python3 with venv, npm, go,
-# Java 17 with Maven, and apt-get for kcat.
+# Java 25 with Maven, and apt-get for kcat.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/kafka/env.sh"
@@ -169,7 +169,7 @@ install_debian() {
 
 install_testcontainers() {
     maven "$INTEROP_CACHE/testcontainers" org.testcontainers:testcontainers-kafka:2.0.5 \
-        "org.apache.kafka:kafka-clients:$KAFKA_VERSION" org.slf4j:slf4j-simple:1.7.36
+        "org.apache.kafka:kafka-clients:$KAFKA_VERSION" org.slf4j:slf4j-simple:2.0.20
     compile "$INTEROP_CACHE/testcontainers" ContainerStarts
 }
 

@@ -4,7 +4,7 @@
 #
 # usage: install.sh
 # The jars go to $KAFKA_HOME/libs; without KAFKA_HOME to target/interop-cache/kafka.
-# Needs Java 17 and mvn. Running it again when the jars are there does nothing; jars that something else
+# Needs Java 25 and mvn. Running it again when the jars are there does nothing; jars that something else
 # put there, such as a downloaded release, are taken as they are.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)

@@ -36,6 +36,7 @@ def get(path: str) -> dict:
 
 def steps(recipe: Recipe) -> None:
     recipe.path.append(PROGRAMS / "flink/pyflink/bin")
+    recipe.environment["JAVA_HOME"] = str(PROGRAMS / "flink/java/lib/jvm")
     recipe.environment["FLINK_LOG_DIR"] = recipe.environment["FLINK_PID_DIR"] = str(recipe.directory)
     committed, written = reader(recipe, "read_committed"), reader(recipe, "read_uncommitted")
     logs = Logs(recipe, committed, only_errors=True)

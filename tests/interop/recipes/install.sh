@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the programs of docs/RECIPES.md at pinned versions into $INTEROP_CACHE/recipes.
-# It needs Python 3, Java 17, Maven, Go and micromamba.
+# It needs the Python that .python-version names, Java 25, Maven, Go and micromamba.
 #
 # usage: install.sh PART...     parts: python collector flink spark clickhouse shippers registry
 set -euo pipefail
@@ -18,20 +18,25 @@ maven() {
 }
 
 install_python() {
-    python3 -m venv .
-    pypi 'confluent-kafka[avro]==2.16.1' pyarrow==22.0.0
+    "python$(<"$here/../../../.python-version")" -m venv .
+    pypi 'confluent-kafka[avro]==2.16.2' pyarrow==27.0.0
 }
 
 install_collector() {
     # Without optimization and debug information, the build takes less time.
     local build=('-gcflags=all=-N -l -dwarf=false' '-ldflags=-s -w' -buildvcs=false)
     export CGO_ENABLED=0 GOGC=400
-    go run "${build[@]}" go.opentelemetry.io/collector/cmd/builder@v0.165.0 --config "$here/collector.yaml" --skip-compilation
+    go run "${build[@]}" go.opentelemetry.io/collector/cmd/builder@v0.167.0 --config "$here/collector.yaml" --skip-compilation
     go build -C source "${build[@]}" -o ../otelcol
 }
 
 install_flink() {
-    pypi --no-deps --target . apache-flink==2.3.0 apache-flink-libraries==2.3.0
+    # Flink's scripts allow the Security Manager, which Java 24 and later refuse.
+    micromamba create --quiet --yes --prefix "$PWD/java" --channel conda-forge openjdk=21.0.10
+    # Only the shell scripts and jars are used, so the wheel for an older Python will do. There is none for this one.
+    pypi --no-deps --target . --python-version 3.12 apache-flink==2.3.0
+    pypi --no-deps --target libraries apache-flink-libraries==2.3.0
+    cp -r libraries/pyflink . && rm -r libraries
     maven pyflink/lib org.apache.flink:flink-sql-connector-kafka:5.1.0-2.3
     # The SQL client needs this part of Flink's distribution, which the Python packages omit.
     maven pyflink/opt org.apache.flink:flink-sql-gateway:2.3.0
@@ -43,7 +48,8 @@ install_spark() {
         org.apache.kafka:kafka-clients:3.9.2 org.apache.commons:commons-pool2:2.13.1
 }
 
-# chDB 26.9 cannot create a Kafka table: importing it shuts the streaming engines down for the process.
+# In chDB 26.7 and 26.9 a Kafka table cannot be created, and in 26.12 it starts no consumer. This version has no build
+# for Python 3.15.
 install_clickhouse() { pypi --no-deps --target . chdb-core==26.1.0; }
 
 install_shippers() {
@@ -52,7 +58,6 @@ install_shippers() {
 }
 
 install_registry() {
-    micromamba create --quiet --yes --prefix "$PWD/java" --channel conda-forge openjdk=21.0.10
     maven . io.apicurio:apicurio-registry-app:3.3.3:tar.gz:all
     tar -xf ./*.tar.gz
     rm ./*.tar.gz

@@ -36,7 +36,6 @@ def is_ready() -> bool:
 
 def steps(recipe: Recipe) -> None:
     checks, cluster = recipe.checks, recipe.cluster
-    recipe.path.append(PROGRAMS / "registry/java/bin")
     recipe.environment["APICURIO_HOME"] = str(PROGRAMS / "registry")
     server = recipe.start("java", 9000)
     recipe.wait("the registry is ready", is_ready)

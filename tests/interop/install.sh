@@ -169,7 +169,7 @@ install_debian() {
 
 install_testcontainers() {
     maven "$INTEROP_CACHE/testcontainers" org.testcontainers:testcontainers-kafka:2.0.5 \
-        "org.apache.kafka:kafka-clients:$KAFKA_VERSION" org.slf4j:slf4j-simple:2.0.20
+        "org.apache.kafka:kafka-clients:$KAFKA_VERSION" org.slf4j:slf4j-simple:1.7.36
     compile "$INTEROP_CACHE/testcontainers" ContainerStarts
 }
 

@@ -19,4 +19,4 @@ FRAMEWORKS="org.apache.kafka:kafka-clients:$KAFKA_NEXT org.springframework.kafka
     com.github.danielwegener:logback-kafka-appender:0.2.0-RC2 ch.qos.logback:logback-classic:1.6.10
     org.slf4j:slf4j-api:2.0.20 org.apache.logging.log4j:log4j-core:$LOG4J_VERSION"
 FLINK=${FLINK:-org.apache.flink:flink-connector-kafka:5.0.0-2.2 org.apache.flink:flink-clients:2.2.1
-    org.apache.flink:flink-connector-base:2.2.1 org.slf4j:slf4j-simple:2.0.20}
+    org.apache.flink:flink-connector-base:2.2.1 org.slf4j:slf4j-simple:1.7.36}

@@ -53,6 +53,8 @@ echo "$pom" >"$part/${stamp##*/}"
 if [ -f "$stamp" ]; then
     # Jars of the same version stay: something may be running from them.
     cp -n "$part"/*.jar "$KAFKA_HOME/libs/"
+    # Two versions of Log4j cannot share a class path.
+    find "$KAFKA_HOME/libs" -name 'log4j-*.jar' ! -name "*-$LOG4J_VERSION.jar" -delete
     mv "$part/${stamp##*/}" "$stamp"
     rm -rf "$part"
 else

@@ -26,7 +26,7 @@ install_collector() {
     # Without optimization and debug information, the build takes less time.
     local build=('-gcflags=all=-N -l -dwarf=false' '-ldflags=-s -w' -buildvcs=false)
     export CGO_ENABLED=0 GOGC=400
-    go run "${build[@]}" go.opentelemetry.io/collector/cmd/builder@v0.167.0 --config "$here/collector.yaml" --skip-compilation
+    go run "${build[@]}" go.opentelemetry.io/collector/cmd/builder@v0.165.0 --config "$here/collector.yaml" --skip-compilation
     go build -C source "${build[@]}" -o ../otelcol
 }
 

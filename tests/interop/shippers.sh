@@ -154,7 +154,7 @@ ship_telegraf() {
   omit_hostname = true
 [[inputs.tail]]
   files = ["$work/in"]
-  from_beginning = true
+  initial_read_offset = "beginning"
   watch_method = "poll"
   data_format = "value"
   data_type = "string"

@@ -18,6 +18,8 @@ MUTANTS = [
            "!self.writes_unmerged(to.client)", "(@ || !self.writes_unmerged(to.client))", test=OTHER_TOPIC),
     Mutant("never-merged", "a connection misses that its other topic now merges", PRODUCE,
            "info.merge_ms == 0", "@ || info.merge_ms == 0", test=OTHER_TOPIC),
+    Mutant("endless-bypass", "one write to another topic ends a connection's merging for good", PACING,
+           "now < self.expires", "@ || now < self.expires", test=("sim", "connection_merges_once_it_has_left")),
     Mutant("foreign-close", "another connection's batch ends a window", MERGING,
            "Some(lane) = merger.lane_of(sender)", "Some(lane) = merger.lane_of(sender).or(@.then_some(Lane::Waiting))",
            test=("sim", "idempotent_and_large_batches_pass")),

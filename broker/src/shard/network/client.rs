@@ -14,12 +14,11 @@ use millrace_io::{Mono, Op, SocketId};
 use millrace_net::{ApiKey, Connection};
 use millrace_replication::{BrokerId, Principal};
 use millrace_tls::Channel;
-use millrace_wire::Uuid;
 
 use crate::shard::network::credit::Credit;
 use crate::shard::network::limiter::ConnectionId;
 use crate::shard::network::login::Login;
-use crate::shard::network::merge_pacing::MergePacing;
+use crate::shard::network::merge_pacing::{MergePacing, UnmergedWrite};
 use crate::shard::network::receiving::Sender;
 use crate::shard::network::reply::ReplyTo;
 use crate::shard::network::socket_buffers::SocketBuffers;
@@ -114,8 +113,8 @@ pub(crate) struct Client {
     bytes_in_flight: usize,
     /// Set once the connection has sent batches to merge, whose responses take too long to wait for.
     pub(super) merge_pacing: Option<Box<MergePacing>>,
-    /// The latest topic without merging for which it has requested an acknowledgement.
-    pub unmerged_topic: Option<Uuid>,
+    /// Its latest write to a topic without merging that requested an acknowledgement.
+    pub unmerged_write: Option<UnmergedWrite>,
     /// The end of the throttle time, if the client has exceeded a quota.
     pub throttled_until: Option<Mono>,
     /// The end of the last deliberate wait, such as a long poll or a throttle time.
@@ -169,7 +168,7 @@ impl Client {
             waiting: VecDeque::new(),
             bytes_in_flight: 0,
             merge_pacing: None,
-            unmerged_topic: None,
+            unmerged_write: None,
             throttled_until: None,
             waited_until: now,
             latest_id: None,

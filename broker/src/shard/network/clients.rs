@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_io::slab::Key;
 use millrace_io::spare::Spare as _;
-use millrace_io::{CloseReason, Op, PooledBuffer, SocketId};
+use millrace_io::{CloseReason, Mono, Op, PooledBuffer, SocketId};
 use millrace_net::{Connection, ErrorCode, FrameError, ReplySlot};
 use millrace_replication::BrokerId;
 use millrace_wire::Uuid;
@@ -20,7 +20,7 @@ use crate::shard::network::audit::AuditKind;
 use crate::shard::network::client::{Busy, Client, Held};
 use crate::shard::network::limiter::Arrival;
 use crate::shard::network::login::Login;
-use crate::shard::network::merge_pacing::MergePacing;
+use crate::shard::network::merge_pacing::{MergePacing, UnmergedWrite};
 use crate::shard::network::socket_buffers::{SEND_BYTES_MIN, limit_unsent};
 use crate::shard::network::tls::new_tls_channel;
 use crate::shard::network::{Network, NetworkEvent, ReplyTo, Timer};
@@ -353,9 +353,10 @@ impl Network {
 
     /// Records that a connection awaits a response from a topic without merging.
     #[inline]
-    pub(crate) fn record_unmerged(&mut self, key: Key, topic: Uuid) {
+    pub(crate) fn record_unmerged(&mut self, key: Key, topic: Uuid, now: Mono) {
         if let Some(client) = self.clients.get_mut(key) {
-            client.unmerged_topic = Some(topic);
+            let follows_merging = client.merge_pacing.is_some();
+            client.unmerged_write = Some(UnmergedWrite::new(topic, now, follows_merging));
         }
     }
 

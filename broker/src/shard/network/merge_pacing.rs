@@ -7,6 +7,7 @@
 //! responses. Only a sender that waits for them, with any number in flight, speeds up as it passes.
 
 use millrace_io::Mono;
+use millrace_wire::Uuid;
 
 /// Windows may cost a connection one of this many parts of its time, and so of its rate.
 const PARTS: u64 = 5;
@@ -20,6 +21,29 @@ const PASS_FACTOR: u64 = 50;
 const GAIN_WINDOWS: u64 = 4;
 /// The largest lead, which is how long a pass outlasts a backlog.
 const LEAD_WINDOWS_MAX: u64 = 20;
+/// How long a write to a topic without merging keeps its connection out of the windows.
+const UNMERGED_MS: u64 = 60_000;
+/// The same before the connection's first batch to merge. It may have left that topic for good.
+const EARLIER_UNMERGED_MS: u64 = 1_000;
+
+/// A connection's latest write to a topic without merging.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnmergedWrite {
+    topic: Uuid,
+    expires: Mono,
+}
+
+impl UnmergedWrite {
+    pub(crate) fn new(topic: Uuid, now: Mono, follows_merging: bool) -> Self {
+        let duration_ms = if follows_merging { UNMERGED_MS } else { EARLIER_UNMERGED_MS };
+        Self { topic, expires: now.plus_ms(duration_ms) }
+    }
+
+    /// Returns the topic if the connection is still expected to write to it.
+    pub(crate) fn recent_topic(self, now: Mono) -> Option<Uuid> {
+        (now < self.expires).then_some(self.topic)
+    }
+}
 
 #[derive(Debug)]
 enum State {

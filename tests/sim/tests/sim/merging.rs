@@ -69,6 +69,24 @@ impl Fleet {
         run_for(&mut self.machine, 4);
     }
 
+    /// Sends a line to the topic `orders`.
+    fn order(&mut self, sender: usize) {
+        self.links[sender].send(&mut self.machine.world, &produce_request("orders", 0, line(0)), 9);
+    }
+
+    /// Lets a sender repeat a line beside the hosts for four windows of 100 ms. Returns the number
+    /// of batches that have it.
+    fn batches_of_repeated_line(&mut self, sender: usize, number: usize) -> usize {
+        for tick in 0..100 {
+            while self.poll(sender).is_some() {}
+            self.send(sender, 0, line(number));
+            self.tick(tick);
+        }
+
+        run_for(&mut self.machine, 200);
+        self.stored().iter().filter(|batch| batch.contains(&number)).count()
+    }
+
     /// Returns the number of batches in partition 0 that have lines of the hosts.
     fn host_batches(&mut self) -> usize {
         self.stored().iter().filter(|batch| batch.contains(&HOST_LINE)).count()
@@ -208,10 +226,9 @@ fn connection_passes_while_its_other_topic_has_no_merging() {
     create_topic_with(&mut fleet.machine, "orders", 1, &[]);
     run_for(&mut fleet.machine, 500);
 
-    let order = produce_request("orders", 0, line(0));
     for tick in 0..100 {
         if tick % 10 == 0 {
-            fleet.links[HOSTS].send(&mut fleet.machine.world, &order, 9);
+            fleet.order(HOSTS);
         }
         fleet.send(HOSTS, 0, line(0));
         fleet.tick(tick);
@@ -236,12 +253,26 @@ fn connection_passes_while_its_other_topic_has_no_merging() {
     assert_eq!(call(&mut fleet.machine, &request, 1).responses[0].error_code, 0);
     run_for(&mut fleet.machine, 500);
 
-    for tick in 0..100 {
-        fleet.send(HOSTS, 0, line(1));
-        fleet.tick(tick);
-    }
-    let batches = fleet.stored().iter().filter(|batch| batch.contains(&1)).count();
+    let batches = fleet.batches_of_repeated_line(HOSTS, 1);
     assert!((3..=5).contains(&batches), "{batches} batches");
+}
+
+#[test]
+fn connection_merges_once_it_has_left_its_other_topic() {
+    let mut fleet = Fleet::start(HOSTS + 1, "100", &[]);
+    create_topic_with(&mut fleet.machine, "orders", 1, &[]);
+    run_for(&mut fleet.machine, 500);
+
+    // Only the first order precedes all lines of its connection.
+    for (number, pause_ms, expected) in
+        [(1, 1_100, 3..=5), (2, 55_000, 100..=100), (3, 61_000, 3..=5)]
+    {
+        fleet.order(HOSTS);
+        run_for(&mut fleet.machine, pause_ms);
+
+        let batches = fleet.batches_of_repeated_line(HOSTS, number);
+        assert!(expected.contains(&batches), "{batches} batches after {pause_ms} ms");
+    }
 }
 
 #[test]
@@ -255,8 +286,7 @@ fn connection_keeps_its_order_as_it_starts_to_pass() {
         }
 
         fleet.send(HOSTS, 0, line(0));
-        let order = produce_request("orders", 0, line(0));
-        fleet.links[HOSTS].send(&mut fleet.machine.world, &order, 9);
+        fleet.order(HOSTS);
         fleet.send(HOSTS, 0, later);
         fleet.send(HOSTS, 0, line(2));
         fleet.send(HOSTS, 0, large_line(3));

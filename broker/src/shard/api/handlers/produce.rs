@@ -188,7 +188,7 @@ impl Handler<'_> {
                 && info.merge_ms == 0
                 && view.acks != 0
             {
-                self.network.record_unmerged(to.client, info.topic.id);
+                self.network.record_unmerged(to.client, info.topic.id, self.cx.now.mono);
             }
 
             waiting.has_empty_topic |= topic.partition_count == 0;

@@ -92,7 +92,7 @@ impl Handler<'_> {
     fn writes_unmerged(&mut self, client: Key) -> bool {
         self.network
             .client(client)
-            .and_then(|client| client.unmerged_topic)
+            .and_then(|client| client.unmerged_write?.recent_topic(self.cx.now.mono))
             .and_then(|topic| self.cx.topics.by_id(&self.cx.setup, &self.cx.image, topic))
             .is_some_and(|info| info.merge_ms == 0)
     }

@@ -935,10 +935,14 @@ impl GroupCoordinator {
                 continue;
             }
 
+            // A change in flight may subscribe to a topic, and the tombstones would follow it.
+            if !group.queue.is_idle() {
+                continue;
+            }
+
             let tombstones = group.expired(&self.cx);
             let is_expired = group.has_no_members()
                 && group.pending.is_empty()
-                && group.queue.is_idle()
                 && tombstones.len() == group.offsets.len();
 
             if !tombstones.is_empty() {

@@ -184,7 +184,7 @@ def scaling() -> None:
     load.finish()
 
     step("TLS with client certificates is turned on, with a restart of all pods")
-    certificate("ca")
+    create_authority()
     release.secret("tls", issue(release, 1) | sign("app", "/CN=app") | sign("admin", "/CN=Doe, Jo"))
     tls = {"secretName": "tls", "clientAuth": "required", "nodeSubject": "CN=tls", "admins": [r"CN=Doe\, Jo"]}
     refused("cannot turn TLS on or off", release.upgrade, tls=tls)
@@ -214,6 +214,11 @@ def scaling() -> None:
     release.wait()
     assert len(release.millrace("consume load").split()) == 3 * load.sent
     release.end()
+
+
+def create_authority() -> None:
+    """Writes the CA of `issue` and `sign`. Python rejects a CA without a key usage, which OpenSSL omits by default."""
+    certificate("ca", "-addext", "keyUsage=critical,keyCertSign")
 
 
 def issue(release: Release, serial: int, pods: str = "*") -> dict[str, str]:
@@ -280,7 +285,7 @@ def secured() -> None:
     step("TLS and SASL from Secrets, behind load balancers, without persistent volumes")
     release = Release("secured")
     password = "a\"b\\n'c; &$(POD_NAME) ${env:PATH} ü"
-    certificate("ca")
+    create_authority()
     release.secret("tls", issue(release, 1, pods="wrong"))
     release.secret("users", {"node": f"1{password}\n", "node2": "2", "my.app": f"{password}\r\n"})
     release.secret("admin", {"password": "scraper\n"})

@@ -36,16 +36,20 @@ stop_kubernetes() {
     rm -rf "$KUBE_DIR"
 }
 
+# import_image PROGRAM CHECKOUT [TAG]: the image gets the libraries that ldd lists, but no ld.so.cache. Its loader
+# would not find those of a newer GCC, which are outside the default directories.
+import_image() { LD_LIBRARY_PATH=/lib/$HOSTTYPE-linux-gnu "$kubernetes" image "$@"; }
+
 run_scenario() (
     [ "$scenario" != upgrade ] || old=${OLD_MILLRACE:-$(tests/interop/build_commit.sh "$release")}
     KUBE_DIR=$(mktemp -d)
     export KUBE_DIR
     trap stop_kubernetes EXIT
     "$kubernetes" up
-    "$kubernetes" image "${MILLRACE:-target/debug/millrace}" .
+    import_image "${MILLRACE:-target/debug/millrace}" .
     if [ "$scenario" = upgrade ]; then
         git archive --prefix=old/ "$release" deploy | tar -x -C "$KUBE_DIR"
-        "$kubernetes" image "$old" "$KUBE_DIR/old" old
+        import_image "$old" "$KUBE_DIR/old" old
     fi
 
     "$kubernetes" run env PYTHONPATH="$PWD/tests/interop/python" \

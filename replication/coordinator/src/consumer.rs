@@ -84,7 +84,8 @@ pub(crate) struct ConsumerGroup {
     /// The hash of the subscribed topics' metadata as of the group epoch.
     pub hash: i64,
     pub target_epoch: i32,
-    /// When the target assignment was computed, in ms since the Unix epoch, or 0 if there is none.
+    /// When the target assignment was computed, or became empty because the last member left. It is
+    /// in ms since the Unix epoch, or 0 if there was none.
     pub target_at: i64,
     pub members: BTreeMap<Arc<str>, ConsumerMember>,
     pub targets: BTreeMap<Arc<str>, Target>,
@@ -273,8 +274,10 @@ impl ConsumerGroup {
     /// Whether any member subscribes to a topic, by name or by regular expression.
     pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
         self.members.values().any(|member| {
-            let resolved = self.regexes.get(&member.regex);
-            member.topics.contains(topic) || resolved.is_some_and(|topics| topics.contains(topic))
+            // An expression that is not resolved yet may match any topic.
+            let may_match = !member.regex.is_empty()
+                && self.regexes.get(&member.regex).is_none_or(|topics| topics.contains(topic));
+            may_match || member.topics.contains(topic)
         })
     }
 

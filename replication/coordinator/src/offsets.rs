@@ -515,27 +515,32 @@ impl Group {
 
     /// Returns when an offset's retention period starts, or `None` while the offset is in use.
     ///
-    /// - In an empty classic group that had members, it starts when the last member left.
-    /// - In a consumer group, a streams group or a stable classic group of consumers, it starts at
-    ///   the commit, but only for topics that no member subscribes to.
-    /// - In a group that never had members, it starts at the commit.
+    /// - In an empty group, it starts at the commit or when the last member left, whichever is later.
+    /// - In a group with members, it starts at the commit, but only for topics that no member
+    ///   subscribes to. A classic group's subscriptions are unknown while it rebalances.
     fn retention_start(&self, topic: &str, value: &OffsetValue) -> Option<i64> {
-        if !self.is_classic() {
-            return if self.subscribes_to(topic) { None } else { Some(value.commit_timestamp) };
+        if self.has_no_members() {
+            return Some(value.commit_timestamp.max(self.emptied_at()));
         }
 
-        let had_members = self.protocol_type.is_some();
-        match self.state() {
-            GroupState::Empty if !had_members => Some(value.commit_timestamp),
-            // Group records from old versions have no state timestamp.
-            GroupState::Empty if self.state_since.0 < 0 => Some(value.commit_timestamp),
-            GroupState::Empty => Some(self.state_since.0),
-            GroupState::Stable if self.subscribed.is_some() && !self.subscribes_to(topic) => {
-                Some(value.commit_timestamp)
-            }
-            GroupState::Stable
-            | GroupState::PreparingRebalance
-            | GroupState::CompletingRebalance => None,
+        let is_rebalancing = self.is_classic() && self.state() != GroupState::Stable;
+        if is_rebalancing || self.subscribes_to(topic) {
+            return None;
+        }
+        Some(value.commit_timestamp)
+    }
+
+    /// Returns when the last member of an empty group left, in ms since the Unix epoch. The result
+    /// is earlier if the group never had members, or if its records lack that time.
+    fn emptied_at(&self) -> i64 {
+        if let Some(consumer) = &self.consumer {
+            consumer.target_at
+        } else if let Some(streams) = &self.streams {
+            streams.stored.target_at()
+        } else if self.protocol_type.is_some() {
+            self.state_since.0
+        } else {
+            0
         }
     }
 }

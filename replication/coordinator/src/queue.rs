@@ -277,9 +277,9 @@ impl GroupCoordinator {
 
                 let mut outcome = Outcome::default();
                 if let Some(share) = &group.share {
-                    outcome.records = with_group_id(name, share.removal(id, &self.cx.image));
+                    outcome.records = with_group_id(name, share.removal(id, &self.cx));
                 } else if let Some(streams) = &group.streams {
-                    outcome.records = with_group_id(name, streams.removal(id));
+                    outcome.records = with_group_id(name, streams.removal(id, self.cx.now));
                 } else {
                     outcome = self.consumer_removal(name, id);
                 }

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use millrace_io::Now;
 use millrace_wire::{Reader, WireError, Writer};
 
+use crate::config::Settings;
 use crate::consumer::EPOCH_FIRST;
 use crate::consumer::record::{TargetEpochValue, TargetValue, VERSION, decode_value};
 use crate::records::consumer_group_member_metadata_key::ConsumerGroupMemberMetadataKey as MemberKey;
@@ -237,9 +239,15 @@ impl<S: Schema> Stored<S> {
         self.target_epoch.as_ref().map_or(EPOCH_FIRST, |value| value.assignment_epoch)
     }
 
-    /// When the target assignment was computed, in ms since the Unix epoch, or 0.
+    /// When the target assignment was computed, or became empty because the last member left. It is
+    /// in ms since the Unix epoch, or 0.
     pub(crate) fn target_at(&self) -> i64 {
         self.target_epoch.as_ref().map_or(0, |value| value.assignment_timestamp)
+    }
+
+    /// Whether the assignment interval allows a new target. The first one need not wait for it.
+    pub(crate) fn may_assign(&self, settings: &Settings, now: Now) -> bool {
+        self.targets.is_empty() || settings.may_assign(now, self.target_at())
     }
 
     /// Returns all members except one.
@@ -261,12 +269,17 @@ impl<S: Schema> Stored<S> {
     }
 
     /// Returns the records that remove a member. `metadata` has the next group epoch.
-    pub(crate) fn removal(&self, id: &Arc<str>, metadata: S::Metadata) -> Vec<StoredRecord<S>> {
+    pub(crate) fn removal(
+        &self,
+        id: &Arc<str>,
+        metadata: S::Metadata,
+        now: Now,
+    ) -> Vec<StoredRecord<S>> {
         let mut records = StoredRecord::member_tombstones(id);
         records.push(StoredRecord::Metadata(Some(metadata)));
         if self.members.len() == 1 {
-            // An empty group has nothing to assign, and its next member need not wait.
-            records.push(StoredRecord::target_epoch(self.next_epoch(), 0));
+            // An empty group has nothing to assign. The retention period of its offsets starts now.
+            records.push(StoredRecord::target_epoch(self.next_epoch(), now.wall.0));
         }
         records
     }

@@ -20,8 +20,8 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
+use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::OffsetCommitRequest;
 use millrace_net::messages::streams_group_describe::DescribedGroup;
@@ -225,9 +225,9 @@ impl StreamsGroup {
     }
 
     /// Returns the records that remove a member.
-    pub(crate) fn removal(&self, id: &Arc<str>) -> Vec<Record> {
+    pub(crate) fn removal(&self, id: &Arc<str>, now: Now) -> Vec<Record> {
         let metadata = self.stored.metadata.clone().unwrap_or_default();
-        self.stored.removal(id, Metadata { epoch: self.stored.next_epoch(), ..metadata })
+        self.stored.removal(id, Metadata { epoch: self.stored.next_epoch(), ..metadata }, now)
     }
 
     /// Returns the timers that the members get when the group has been loaded.

@@ -64,6 +64,7 @@ pub(super) struct Bench {
 }
 
 pub(super) const WALL: i64 = 1_700_000_000_000;
+const DAY_MS: u64 = 24 * 3_600_000;
 
 impl Bench {
     pub(super) fn new(config: GroupConfig) -> Self {
@@ -189,6 +190,20 @@ impl Bench {
             self.pump();
         }
         self.now_ms = end;
+    }
+
+    /// Asserts that the offset stays for a week from now, also across a restart, and that it then
+    /// expires with its group.
+    fn assert_expires_in_a_week(&mut self, offset: i64) {
+        self.advance_ms(3 * DAY_MS);
+        self.restart();
+        self.advance_ms(4 * DAY_MS - 1);
+        assert_eq!(self.fetch(), offset);
+
+        // Expired offsets are removed every ten minutes.
+        self.advance_ms(600_001);
+        assert_eq!(self.fetch(), -1);
+        assert_eq!(self.coordinator.group_count(), 0);
     }
 
     /// The coordinator resigns, and another one loads the log.

@@ -341,7 +341,9 @@ impl Planner<'_> {
     ) -> (i32, Target) {
         let group = self.group;
         let now = self.now.wall.0;
-        if epoch <= group.target_epoch || !self.settings.may_assign(self.now, group.target_at) {
+        let may_assign =
+            group.targets.is_empty() || self.settings.may_assign(self.now, group.target_at);
+        if epoch <= group.target_epoch || !may_assign {
             let id = sender.replaced.as_ref().unwrap_or(&updated.id);
             return (group.target_epoch, group.targets.get(id).cloned().unwrap_or_default());
         }

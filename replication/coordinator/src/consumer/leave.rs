@@ -56,6 +56,12 @@ impl Planner<'_> {
 
         let hash = self.group.subscription_hash(members().filter(stays), self.image);
         records.push(ConsumerGroup::epoch_record(self.group.epoch.saturating_add(1), hash));
+
+        // The retention period of the offsets starts now.
+        if members().all(|member| removed.contains(&member.id)) {
+            let target_epoch = self.group.target_epoch;
+            records.push(ConsumerGroup::target_epoch_record(target_epoch, self.now.wall.0));
+        }
         records
     }
 }

@@ -69,7 +69,7 @@ impl ShareGroup {
             ..Default::default()
         };
         if sent_epoch == EPOCH_LEFT {
-            let records = with_group_id(name, self.removal(&id, &cx.image));
+            let records = with_group_id(name, self.removal(&id, cx));
             let reply = Outcome::reply(ticket, GroupResponse::ShareHeartbeat(response));
             return Ok(Outcome { records, ..reply });
         }
@@ -101,7 +101,7 @@ impl ShareGroup {
 
         let settings = cx.config.share_settings(&cx.image, name);
         let is_assignment_due =
-            epoch > stored.target_epoch() && settings.may_assign(cx.now, stored.target_at());
+            epoch > stored.target_epoch() && stored.may_assign(&settings, cx.now);
         let new_targets =
             if is_assignment_due { Some(self.assign(&cx.image, members())) } else { None };
         let (targets, target_epoch) = match &new_targets {
@@ -207,9 +207,10 @@ impl ShareGroup {
     }
 
     /// Returns the records that remove a member.
-    pub(crate) fn removal(&self, id: &Arc<str>, image: &Image) -> Vec<Record> {
-        let metadata_hash = topics_hash(subscriptions(self.stored.others(id)).into_iter(), image);
-        self.stored.removal(id, Metadata { epoch: self.stored.next_epoch(), metadata_hash })
+    pub(crate) fn removal(&self, id: &Arc<str>, cx: &Context) -> Vec<Record> {
+        let topics = subscriptions(self.stored.others(id));
+        let metadata_hash = topics_hash(topics.into_iter(), &cx.image);
+        self.stored.removal(id, Metadata { epoch: self.stored.next_epoch(), metadata_hash }, cx.now)
     }
 }
 

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_io::Now;
 use millrace_io::ticket::Ticket;
 use millrace_net::messages::streams_group_heartbeat::{
     Status, StreamsGroupHeartbeatRequest as Request, StreamsGroupHeartbeatResponse as Response,
@@ -51,7 +52,7 @@ impl StreamsGroup {
         let sent_epoch = request.member_epoch;
         let stored_id = self.stored_id(request)?;
         if sent_epoch < 0 {
-            return Ok(self.leave(ticket, request, stored_id));
+            return Ok(self.leave(ticket, request, stored_id, cx.now));
         }
         check_room(TYPE, &stored.members, &stored_id, cx.config.streams.size_max)?;
 
@@ -159,7 +160,7 @@ impl StreamsGroup {
     }
 
     /// Plans a leave. A static member that leaves temporarily keeps its membership and its tasks.
-    fn leave(&self, ticket: Ticket, request: &Request, id: Arc<str>) -> Outcome {
+    fn leave(&self, ticket: Ticket, request: &Request, id: Arc<str>, now: Now) -> Outcome {
         let is_final = request.member_epoch == EPOCH_LEFT;
         let mut volatile =
             if is_final { self.volatile_without(&id) } else { self.volatile.clone() };
@@ -169,7 +170,7 @@ impl StreamsGroup {
         }
 
         let records = if is_final {
-            self.removal(&id)
+            self.removal(&id, now)
         } else {
             let away = self.stored.currents.get(&id).map(|current| current.stopped(EPOCH_AWAY));
             vec![Record::Current(Arc::clone(&id), away)]
@@ -337,7 +338,7 @@ impl Plan<'_> {
         } else if self.volatile.delayed_until > Some(now.mono) {
             self.delay = Some("initial rebalance delay");
             return None;
-        } else if !self.settings.timing.may_assign(now, stored.target_at()) {
+        } else if !stored.may_assign(&self.settings.timing, now) {
             self.delay = Some("assignment interval");
             return None;
         }

@@ -462,8 +462,8 @@ fn deleting_an_empty_group_tombstones_all_its_records() {
     assert_eq!(bench.coordinator.group_count(), 0);
 }
 
-#[test]
-fn offsets_of_topics_that_are_consumed_cannot_be_deleted_and_do_not_expire() {
+/// Creates a group whose member `a` committed offset 5 eight days ago.
+fn with_old_commit() -> Bench {
     let mut bench = with_member_a(1);
     let mut request = commit_request("a", 2, 5);
     request.topics[0].topic_id = topic_id("t");
@@ -474,13 +474,53 @@ fn offsets_of_topics_that_are_consumed_cannot_be_deleted_and_do_not_expire() {
         bench.advance_ms(30_000);
         bench.heartbeat_ok(heartbeat_request("a", 2));
     }
-    assert_eq!(bench.fetch(), 5, "eight days, and a is still there");
+    assert_eq!(bench.fetch(), 5, "the offset of a subscribed topic does not expire");
+    bench
+}
 
+#[test]
+fn old_offset_expires_a_week_after_the_last_member_has_left() {
+    let mut bench = with_old_commit();
     bench.heartbeat_ok(heartbeat_request("a", -1));
-    // Expired offsets are removed every ten minutes.
-    bench.advance_ms(600_000);
-    assert_eq!(bench.fetch(), -1, "committed long ago, and nobody consumes it");
-    assert_eq!(bench.coordinator.group_count(), 0, "the group went with its last offset");
+    bench.assert_expires_in_a_week(5);
+}
+
+#[test]
+fn old_offset_expires_a_week_after_the_last_session() {
+    let mut bench = with_old_commit();
+    bench.advance_ms(45_000);
+    assert_eq!(bench.consumer_state().0, "Empty");
+    bench.assert_expires_in_a_week(5);
+}
+
+#[test]
+fn old_offset_expires_only_when_no_regular_expression_may_match_its_topic() {
+    let mut bench = with_old_commit();
+    let by_regex = |member: &str, regex: &str| ConsumerGroupHeartbeatRequest {
+        subscribed_topic_regex: Some(regex.to_owned()),
+        ..joining(member, &[])
+    };
+    let fetch_after_check = |bench: &mut Bench| {
+        bench.coordinator.expire();
+        bench.pump();
+        bench.fetch()
+    };
+
+    // The second expression must wait for ten seconds before it is resolved.
+    bench.heartbeat_ok(by_regex("b", "other.*"));
+    bench.heartbeat_ok(by_regex("c", "t.*"));
+    bench.heartbeat_ok(heartbeat_request("a", -1));
+    assert_eq!(fetch_after_check(&mut bench), 5);
+
+    bench.heartbeat_ok(heartbeat_request("c", -1));
+    assert_eq!(fetch_after_check(&mut bench), -1);
+}
+
+#[test]
+fn first_member_after_an_empty_group_does_not_wait_for_the_assignment_interval() {
+    let mut bench = with_member_a(1);
+    bench.heartbeat_ok(heartbeat_request("a", -1));
+    assert_eq!(bench.heartbeat_ok(joining("b", &["t"])), (4, Some(vec![0])));
 }
 
 #[test]

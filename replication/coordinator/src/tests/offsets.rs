@@ -11,8 +11,6 @@ use millrace_net::messages::offset_delete::{
 
 use super::*;
 
-const DAY_MS: u64 = 24 * 3_600_000;
-
 impl Bench {
     fn begin_delete_offset(&mut self) -> u32 {
         self.request(GroupRequest::DeleteOffsets(OffsetDeleteRequest {
@@ -388,12 +386,19 @@ fn offsets_of_a_group_expire_a_week_after_its_last_member_left() {
     assert_eq!(bench.fetch(), 5, "members use it");
 
     bench.leave(&members[0], None);
-    bench.advance_ms(7 * DAY_MS - 1);
-    assert_eq!(bench.fetch(), 5);
+    bench.assert_expires_in_a_week(5);
+}
 
-    bench.restart();
-    bench.advance_ms(600_001);
-    assert_eq!(bench.fetch(), -1, "the log knows when it left");
+#[test]
+fn offset_that_is_reset_in_an_empty_group_stays_for_a_whole_week() {
+    let mut bench = Bench::without_delay();
+    let members = bench.stable(1);
+    bench.commit(&members[0], bench.generation(), 5);
+    bench.leave(&members[0], None);
+
+    bench.advance_ms(6 * DAY_MS);
+    bench.commit("", -1, 0);
+    bench.assert_expires_in_a_week(0);
 }
 
 #[test]

@@ -222,6 +222,22 @@ fn offsets_expire_with_the_empty_group_and_transactions_are_fenced() {
 }
 
 #[test]
+fn offset_expires_a_week_after_the_last_member_has_left() {
+    let (mut bench, [mut thread]) = settled(["a1"]);
+    bench.commit("a1", thread.epoch, 5);
+
+    // The commit precedes the leave by more than the interval of the check.
+    for _ in 0..60 {
+        bench.advance_ms(30_000);
+        thread.heartbeat(&mut bench);
+    }
+
+    let response = send(&mut bench, Request { member_epoch: -1, ..thread.request() });
+    assert_eq!(code(response.error_code), ErrorCode::None);
+    bench.assert_expires_in_a_week(5);
+}
+
+#[test]
 fn malformed_topologies_are_refused_and_store_nothing() {
     // The faults are a duplicate id, no source topics, and an index beyond the two source topics.
     let faults: [fn(&mut Vec<Subtopology>); 3] = [

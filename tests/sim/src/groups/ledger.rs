@@ -73,8 +73,6 @@ pub(super) struct GroupSpec {
     pub(super) rebalance_ms: u64,
     /// Whether its members speak one protocol or the other, and change it.
     pub(super) is_mixed: bool,
-    /// Whether any of them may speak the classic protocol.
-    pub(super) may_be_classic: bool,
     /// How long the offsets of a topic without subscribers are kept.
     pub(super) retention_ms: u64,
 }

@@ -108,7 +108,6 @@ impl Profile {
                 session_ms: template.session_ms,
                 rebalance_ms: template.rebalance_ms,
                 is_mixed: kind == Kind::Mixed,
-                may_be_classic: kind != Kind::Modern,
                 retention_ms: retention_minutes * 60_000,
             });
         }
@@ -122,7 +121,6 @@ impl Profile {
                 session_ms,
                 rebalance_ms: session_ms,
                 is_mixed: false,
-                may_be_classic: false,
                 retention_ms: retention_minutes * 60_000,
             });
         }

@@ -21,13 +21,10 @@ impl Ledger {
     }
 
     /// Whether a committed offset may have expired by now. The broker applied the commit at some time
-    /// between its request and its response.
-    ///
-    /// Retention starts with the commit. In an empty classic group, it starts when the last member
-    /// left. That is later, but it can end earlier if the clock was set back in between.
+    /// between its request and its response, and retention starts no earlier.
     fn may_have_expired(&self, commit: &Commit, time: u64) -> bool {
         let from = commit.sent.time;
-        let until = if self.spec.may_be_classic { time } else { commit.over_at.unwrap_or(time) };
+        let until = commit.over_at.unwrap_or(time);
         let ms = |time: u64| i64::try_from(time / MS).expect("worlds are short");
         let retention_ms = i64::try_from(self.spec.retention_ms).unwrap_or(i64::MAX);
 

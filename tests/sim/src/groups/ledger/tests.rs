@@ -12,14 +12,13 @@ use crate::plan::MS;
 
 const PARTITION: TopicPartition = TopicPartition { topic: 0, partition: 0 };
 
-fn ledger(may_be_classic: bool) -> Ledger {
+fn ledger() -> Ledger {
     let mut ledger = Ledger::new(GroupSpec {
         name: "g".to_owned(),
         is_durable: true,
         session_ms: 500,
         rebalance_ms: 500,
         is_mixed: false,
-        may_be_classic,
         retention_ms: 60_000,
     });
     ledger.observe_wall_clock(0, 0);
@@ -58,7 +57,7 @@ fn fetch_no_offset(ledger: &mut Ledger, at_ms: u64) {
 #[test]
 fn an_offset_does_not_expire_while_a_member_subscribes_to_its_topic() {
     for subscribes in [false, true] {
-        let mut ledger = ledger(false);
+        let mut ledger = ledger();
         let mark = ledger.mark(0);
         join(&mut ledger, mark, "m", 2, 1);
         if subscribes {
@@ -79,7 +78,7 @@ fn an_offset_does_not_expire_while_a_member_subscribes_to_its_topic() {
 fn rejoining_after_the_session_timeout_interrupts_the_subscription() {
     // The session timeout is 500 ms. The clock's jump of 100 s exceeds the retention of 60 s.
     for (silent_ms, may_be_out) in [(300, false), (700, true)] {
-        let mut ledger = ledger(true);
+        let mut ledger = ledger();
         let topics = BTreeSet::from([0]);
         let join = |ledger: &mut Ledger, generation: i32, at_ms: u64| {
             let mark = ledger.mark(at_ms * MS);
@@ -109,24 +108,22 @@ fn rejoining_after_the_session_timeout_interrupts_the_subscription() {
 }
 
 #[test]
-fn retention_of_a_classic_group_may_start_after_the_clock_was_set_back() {
-    for is_classic in [false, true] {
-        let mut ledger = ledger(is_classic);
-        commit(&mut ledger, "m", Epoch::Classic(1), 1);
+fn a_clock_that_was_set_back_does_not_shorten_retention() {
+    let mut ledger = ledger();
+    commit(&mut ledger, "m", Epoch::Classic(1), 1);
 
-        // The retention is 60 s. The clock ends 70 s after its lowest value, but only about 20 s
-        // after the commit.
-        ledger.observe_wall_clock(1_000 * MS, -50_000);
-        ledger.observe_wall_clock(2_000 * MS, 20_000);
-        fetch_no_offset(&mut ledger, 3_000);
+    // The retention is 60 s. The clock ends 70 s after its lowest value, but only about 20 s after
+    // the commit.
+    ledger.observe_wall_clock(1_000 * MS, -50_000);
+    ledger.observe_wall_clock(2_000 * MS, 20_000);
+    fetch_no_offset(&mut ledger, 3_000);
 
-        assert_eq!(ledger.violation().is_none(), is_classic);
-    }
+    assert!(ledger.violation().is_some());
 }
 
 #[test]
 fn a_clock_jump_before_the_commit_does_not_expire_the_offset() {
-    let mut ledger = ledger(true);
+    let mut ledger = ledger();
     // The jump of 100 s exceeds the retention of 60 s.
     ledger.observe_wall_clock(MS, 100_000);
     commit(&mut ledger, "m", Epoch::Classic(1), 2);
@@ -139,7 +136,7 @@ fn a_clock_jump_before_the_commit_does_not_expire_the_offset() {
 
 #[test]
 fn an_offset_may_expire_during_a_deletion_that_is_refused() {
-    let mut ledger = ledger(false);
+    let mut ledger = ledger();
     commit(&mut ledger, "m", Epoch::Modern(2), 1);
     // The jump of 100 s exceeds the retention of 60 s.
     ledger.observe_wall_clock(2 * MS, 100_000);
@@ -155,7 +152,7 @@ fn an_offset_may_expire_during_a_deletion_that_is_refused() {
 
 #[test]
 fn a_deleted_group_restarts_its_epochs_and_must_be_empty() {
-    let mut ledger = ledger(false);
+    let mut ledger = ledger();
     let late = ledger.mark(0);
     ledger.on_group_deleted(true, 600 * MS);
 
@@ -172,7 +169,7 @@ fn a_deleted_group_restarts_its_epochs_and_must_be_empty() {
     );
 
     // A deletion within a member's session of 500 ms is a violation.
-    let mut ledger = self::ledger(false);
+    let mut ledger = self::ledger();
     let mark = ledger.mark(0);
     join(&mut ledger, mark, "a", 2, 1);
     ledger.on_group_deleted(true, 400 * MS);
@@ -184,7 +181,7 @@ fn a_deleted_group_restarts_its_epochs_and_must_be_empty() {
 #[test]
 fn a_static_member_may_be_evicted_once_its_instance_id_is_claimed() {
     for claims in [false, true] {
-        let mut ledger = ledger(true);
+        let mut ledger = ledger();
         if claims {
             ledger.on_claim_sent("i", ProtocolKind::Classic);
         }
@@ -201,7 +198,7 @@ fn a_static_member_may_be_evicted_once_its_instance_id_is_claimed() {
 #[test]
 fn a_generation_may_decrease_only_after_the_group_was_empty() {
     for ends in [false, true] {
-        let mut ledger = ledger(true);
+        let mut ledger = ledger();
         let mark = ledger.mark(0);
         let topic_partitions = BTreeSet::from([PARTITION]);
         ledger.on_joined(mark, 2, dynamic("a"), Assigner::Member, MS);
@@ -221,7 +218,7 @@ fn a_generation_may_decrease_only_after_the_group_was_empty() {
 #[test]
 fn an_owner_from_before_a_state_loss_may_commit_until_it_revokes() {
     for (is_lost, gives_up) in [(false, false), (true, false), (true, true)] {
-        let mut ledger = ledger(false);
+        let mut ledger = ledger();
         ledger.spec.is_durable = !is_lost;
         let mark = ledger.mark(0);
         join(&mut ledger, mark, "m", 4, 1);
@@ -245,7 +242,7 @@ fn a_static_member_inherits_the_assignment_of_an_id_whose_response_was_lost() {
     // A generated member id is the instance id and a UUID, so only instance "i" matches this one.
     let given = "i-9232c594-3061-4603-8051-4809d058e400";
     for (instance, is_right) in [("i", true), ("i-9232c594", false), ("k", false)] {
-        let mut ledger = ledger(true);
+        let mut ledger = ledger();
         let mark = ledger.mark(0);
         let topic_partitions = BTreeSet::from([PARTITION]);
         ledger.on_joined(mark, 1, dynamic("leader"), Assigner::Member, MS);
@@ -267,7 +264,7 @@ fn a_static_member_inherits_the_assignment_of_an_id_whose_response_was_lost() {
 #[test]
 fn the_revocation_timeout_starts_with_the_broker_after_a_state_loss() {
     for is_lost in [false, true] {
-        let mut ledger = ledger(false);
+        let mut ledger = ledger();
         ledger.spec.is_durable = !is_lost;
         let mark = ledger.mark(0);
         join(&mut ledger, mark, "m", 4, 1);
@@ -298,7 +295,7 @@ fn the_revocation_timeout_starts_with_the_broker_after_a_state_loss() {
 #[test]
 fn the_revocation_timeout_runs_until_the_revocation_is_reported() {
     for reported_ms in [300, 700] {
-        let mut ledger = ledger(false);
+        let mut ledger = ledger();
         let tp = BTreeSet::from([PARTITION]);
         let none = BTreeSet::new();
         let mark = ledger.mark(0);

@@ -56,14 +56,18 @@ fn removed_tail(
 
     // After a crash, segments and snapshots may be newer than the checkpoint.
     let named = entries.iter().filter_map(|entry| Some(parse_file_name(&entry.name)?.0));
-    let end = named.fold(Offset(checkpoint.written), Offset::max);
+    let end = named.clone().fold(Offset(checkpoint.written), Offset::max);
 
     let last_file = logs(entries).next_back().map(|(base, _)| base);
     // Retention leaves only an empty segment at the end when it deletes everything.
     let is_retention = first_removed == 0 && last_file == Some(end);
     // Compaction merges segments into an earlier one, which can have its former size by chance. It
-    // never removes the last segment.
-    let is_merged = is_compacted && last_file.is_some_and(|base| base > start);
+    // removes all files of the merged segments, but never the last segment. If an interrupted
+    // recovery has dropped that one because it was empty, its snapshot remains.
+    let next_named = named.filter(|base| *base >= start).min();
+    let has_later_segment =
+        last_file > Some(start) || !opening.is_clean && next_named > Some(start);
+    let is_merged = is_compacted && has_later_segment;
     (has_records && start < opening.expected_end() && !is_retention && !is_merged)
         .then_some(start..end)
 }

@@ -20,7 +20,11 @@ pub(crate) const PROCESS_ENDS: [ProcessEnd; 2] = [ProcessEnd::Stopped, ProcessEn
 /// Writes 60 two-record batches in small segments, ends the process, and returns the next
 /// `Opening`.
 fn filled_and_ended(end: ProcessEnd) -> (Rig, Opening) {
-    let mut rig = Rig::new(small_segments());
+    filled_and_ended_with(small_segments(), end)
+}
+
+fn filled_and_ended_with(config: LogConfig, end: ProcessEnd) -> (Rig, Opening) {
+    let mut rig = Rig::new(config);
     for index in 0..60 {
         rig.append(&batch(2, 100, TIMESTAMP + index * 10)).unwrap();
     }
@@ -327,21 +331,51 @@ fn unreplicated_log_never_assigns_the_offsets_of_removed_segments_again() {
     }
 }
 
-/// The checkpoint is older than a compaction, and the active segment has lost its records.
+fn compacted() -> LogConfig {
+    LogConfig { cleanup_compact: true, ..small_segments() }
+}
+
+/// The checkpoint is older than a compaction, and the active segment has lost its records. An
+/// interrupted recovery may have dropped that segment already, which leaves only its snapshot.
 #[test]
 fn segment_that_compaction_merged_is_not_taken_for_a_removed_one() {
-    let mut rig = Rig::new(LogConfig { cleanup_compact: true, ..small_segments() });
-    for index in 0..60 {
-        rig.append(&batch(2, 100, TIMESTAMP + index * 10)).unwrap();
+    for is_active_dropped in [false, true] {
+        let (mut rig, opening) = filled_and_ended_with(compacted(), ProcessEnd::Killed);
+        let names = rig.segment_names();
+        let [.., merged, active] = &names[..] else { panic!("{names:?}") };
+
+        for name in rig.file_names() {
+            let is_merged = name.starts_with(merged.trim_end_matches("log"));
+            let is_dropped = is_active_dropped
+                && name.starts_with(active.trim_end_matches("log"))
+                && !name.ends_with(".snapshot");
+            if is_merged || is_dropped {
+                rig.remove(&name);
+            }
+        }
+        if !is_active_dropped {
+            rig.write_whole(active, Vec::new());
+        }
+
+        assert_eq!(rig.reopen(unreplicated(opening)).skipped, None, "{is_active_dropped}");
     }
+}
 
-    let opening = end_process(&mut rig, ProcessEnd::Killed);
-    let names = rig.segment_names();
-    let [.., merged, active] = &names[..] else { panic!("{names:?}") };
-    rig.remove(merged);
-    rig.write_whole(active, Vec::new());
+#[test]
+fn compacted_log_never_assigns_the_offsets_of_removed_segments_again() {
+    for end in PROCESS_ENDS {
+        for count in [1, 2] {
+            let (mut rig, opening) = filled_and_ended_with(compacted(), end);
+            let removed: Vec<String> = rig.segment_names().into_iter().rev().take(count).collect();
+            for name in &removed {
+                rig.remove(name);
+            }
 
-    assert_eq!(rig.reopen(unreplicated(opening)).skipped, None);
+            let start = Offset(base_offset_of(removed.last().unwrap()));
+            let report = rig.reopen(unreplicated(opening));
+            assert_eq!(report.skipped, Some(start..Offset(120)), "{end:?} {count}");
+        }
+    }
 }
 
 #[test]

@@ -77,7 +77,7 @@ pub(crate) struct Replica {
     pub(crate) min_isr: usize,
     /// Whether the high watermark has reached `epoch_start`. A coordinator may load only then.
     pub(crate) is_settled: bool,
-    epoch_start: i64,
+    pub(super) epoch_start: i64,
     /// This is set at the first change of the leader.
     pub(super) inherited: Option<InheritedBatches>,
     pub(super) deletions: Deletions,

@@ -13,6 +13,9 @@
 //! therefore count as committed if a later leader may have lost records, and its log then had none
 //! of a later epoch. A follower waits for a recovering leader to have such a loss recorded. If that
 //! log had older records at the same offsets, those may be the committed ones, so the leader stays.
+//!
+//! A new leader's high watermark lags too. If it has inherited the records that replaced the lost
+//! ones, it reports them as committed to a follower that diverges there.
 
 use millrace_engine::{LeaderEpoch, Log, Offset};
 use millrace_net::fetch_response::ReplicaData;
@@ -109,6 +112,24 @@ fn tail_of(cx: &Context, partition: &Partition, divergence: Divergence) -> Tail 
         Tail::Unknown
     } else {
         Tail::Uncommitted
+    }
+}
+
+impl Partition {
+    /// Returns the high watermark that a leader sends with the diverging `epoch` and its `end`. A
+    /// follower uses it only to decide about its own records, and does not adopt it. Kafka's
+    /// followers ignore it. Source: KAFKA-14704.
+    pub(super) fn high_watermark_for_diverging(&self, cx: &Context, epoch: i32, end: i64) -> i64 {
+        let high_watermark = self.log.high_watermark().0;
+        let Some(replica) = &self.replica else { return high_watermark };
+
+        let has_inherited_replacements = replica.epoch_start > end
+            && Losses::of(&cx.image, &self.topic, self.id.index).has_end_after(epoch, end);
+        if has_inherited_replacements {
+            high_watermark.max(replica.epoch_start)
+        } else {
+            high_watermark
+        }
     }
 }
 

@@ -54,6 +54,13 @@ fn deposed_leader_does_not_replace_committed_records_with_its_own() {
     assert_eq!(count_in_trace(terms, "has other records in their place"), 1);
 }
 
+/// The leader that committed other records has died, and its successor's high watermark is below them.
+#[test]
+fn possibly_committed_records_do_not_replace_those_that_a_new_leader_has_inherited() {
+    let terms = Parameters::of_quorum(1_799_428_036_259_428, Plant::None);
+    assert_eq!(count_in_trace(terms, "has other records in their place"), 1);
+}
+
 #[test]
 fn stalled_controller_that_succeeds_itself_resigns_again() {
     let terms = Parameters::of_quorum(1_799_120_474_170_272, Plant::None);

@@ -53,10 +53,7 @@ impl Replicas {
         let partition = self.partitions.slab.at(slot)?;
         let id = partition.id;
         if let Some(redirect) = partition.check_read(cx, read).transpose() {
-            return Some(
-                redirect
-                    .map(|redirect| ReadDone { redirect: Some(redirect), ..partition.offsets() }),
-            );
+            return Some(redirect.map(|redirect| partition.redirected(cx, read, redirect)));
         }
 
         let is_throttled = match (read.follower, &partition.replica) {
@@ -275,6 +272,18 @@ impl Partition {
         }
         self.check_epoch(read.current_leader_epoch)?;
         self.diverging(read)
+    }
+
+    /// Returns the result of a read that gets an instruction instead of records.
+    #[cold]
+    fn redirected(&self, cx: &Context, read: &PartitionRead, redirect: ReadRedirect) -> ReadDone {
+        let mut done = ReadDone { redirect: Some(redirect), ..self.offsets() };
+        if let ReadRedirect::Diverging(epoch, end) = redirect
+            && read.follower.is_some()
+        {
+            done.high_watermark = self.high_watermark_for_diverging(cx, epoch, end);
+        }
+        done
     }
 
     #[inline]

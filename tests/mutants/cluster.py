@@ -29,9 +29,9 @@ MUTANTS = [
     Mutant("KAFKA-15510", "a follower forgets its last epoch", FOLLOWING,
            "last_epoch.map_or", "last_epoch.filter(|_| !@).map_or", BROKERS),
     Mutant("KAFKA-13141", "a fetch counts though the logs part", LEADER,
-           ".map(|redirect| ReadDone { redirect: Some(redirect), ..partition.offsets() }),",
-           ".map(|redirect| ReadDone { redirect: Some(redirect), ..partition.offsets() })"
-           ".inspect(|_| if @ && let Some(it) = read.follower { self.record_follower_fetch(cx, id, it); }),", BROKERS),
+           ".map(|redirect| partition.redirected(cx, read, redirect))",
+           ".map(|redirect| partition.redirected(cx, read, redirect))"
+           ".inspect(|_| if @ && let Some(it) = read.follower { self.record_follower_fetch(cx, id, it); })", BROKERS),
     Mutant("idle-lag", "a follower lags by the time for which its partition was idle",
            "broker/src/shard/api/handlers/fetch.rs",
            "self.replicas.announce_follower_fetch(self.cx, replica);",

@@ -13,7 +13,8 @@ use crate::Offset;
 use crate::batch::HEADER_BYTES;
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint, find_segment};
 use crate::segment::{
-    LOG_SUFFIX, LOST_SUFFIX, OFFSET_INDEX_SUFFIX, SKIP_SUFFIX, TIME_INDEX_SUFFIX, parse_file_name,
+    LOG_SUFFIX, LOST_SUFFIX, OFFSET_INDEX_SUFFIX, SKIP_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX,
+    parse_file_name,
 };
 
 /// The suffix of a segment that retention or compaction has deleted recently.
@@ -92,6 +93,14 @@ impl<'a> SegmentFiles<'a> {
         self.length(base, LOG_SUFFIX).unwrap_or(0) == 0
             && self.length(base, TIME_INDEX_SUFFIX).unwrap_or(0) > 0
             && self.length(base, OFFSET_INDEX_SUFFIX).is_some()
+    }
+
+    /// Whether a sealed segment's `.log` file is gone, but not the files that a roll syncs with
+    /// the directory. A power loss can take the offset index, and the content of the time index.
+    fn has_only_roll_files(&self, base: Offset) -> bool {
+        self.length(base, LOG_SUFFIX).is_none()
+            && self.length(base, TIME_INDEX_SUFFIX).is_some()
+            && self.length(base, SNAPSHOT_SUFFIX).is_some()
     }
 }
 
@@ -221,6 +230,11 @@ impl Comparison<'_> {
         let is_conclusive =
             !is_at_start || self.inventory.is_exact || self.start_rule == StartRule::Strict;
         if was_safe && self.is_comparable && is_conclusive {
+            return true;
+        }
+
+        // Compaction removes all files of a segment that it merges into an earlier one.
+        if self.is_compacted && !is_at_start && self.files.has_only_roll_files(loss.base) {
             return true;
         }
 

@@ -98,6 +98,19 @@ fn unfinished_compaction_does_not_hide_the_loss_of_a_later_segment() {
 }
 
 #[test]
+fn removed_segment_of_a_compacted_log_is_lost_even_if_a_crash_took_its_indexes() {
+    let mut rig = filled_log(true);
+    let name = rig.segment_names().remove(2);
+    let opening = end_process(&mut rig, ProcessEnd::Killed);
+    let lost = damage_segment(&mut rig, 2, None);
+    rig.remove(&name.replace(".log", ".index"));
+    rig.write_whole(&name.replace(".log", ".timeindex"), Vec::new());
+
+    rig.reopen(opening);
+    assert_eq!(unreadable_offsets(&mut rig), lost);
+}
+
+#[test]
 fn running_log_neither_skips_nor_reuses_the_offsets_of_a_lost_file() {
     for length in lengths() {
         for is_active in [false, true] {

@@ -56,3 +56,9 @@ fn share_coordinator_that_learns_late_of_a_loss_forgets_no_confirmed_record() {
 fn tiered_replica_that_loses_its_first_segment_in_a_crash_is_repaired() {
     assert_eq!(play(1_799_145_782_327_677, Plant::None, None).0.violation, None);
 }
+
+/// The segment was sealed just before a power loss, which took its offset index.
+#[test]
+fn compacted_replica_that_loses_a_recent_segment_in_a_crash_is_repaired() {
+    assert_eq!(play(1_799_428_036_257_391, Plant::None, None).0.violation, None);
+}

@@ -1,11 +1,12 @@
 //! Tests of a log whose directory was modified while no broker had it open.
 
 use millrace_engine::{
-    AppendOutcome, DirectoryChange, LogConfig, LogEvent, Offset, Opening, OtherReplicas,
-    PartitionCheckpoint, ProducerId, ProducerStamp, ReadOutcome,
+    AppendOutcome, DirectoryChange, LogEvent, Offset, Opening, OtherReplicas, PartitionCheckpoint,
+    ProducerId, ProducerStamp, ReadOutcome,
 };
 
 use super::TIMESTAMP;
+use super::lost::filled_log;
 use super::rig::{Rig, base_offset_of, batch, producer_batch, small_segments};
 
 /// How the previous process ended.
@@ -20,11 +21,7 @@ pub(crate) const PROCESS_ENDS: [ProcessEnd; 2] = [ProcessEnd::Stopped, ProcessEn
 /// Writes 60 two-record batches in small segments, ends the process, and returns the next
 /// `Opening`.
 fn filled_and_ended(end: ProcessEnd) -> (Rig, Opening) {
-    filled_and_ended_with(small_segments(), end)
-}
-
-fn filled_and_ended_with(config: LogConfig, end: ProcessEnd) -> (Rig, Opening) {
-    let mut rig = Rig::new(config);
+    let mut rig = Rig::new(small_segments());
     for index in 0..60 {
         rig.append(&batch(2, 100, TIMESTAMP + index * 10)).unwrap();
     }
@@ -331,16 +328,13 @@ fn unreplicated_log_never_assigns_the_offsets_of_removed_segments_again() {
     }
 }
 
-fn compacted() -> LogConfig {
-    LogConfig { cleanup_compact: true, ..small_segments() }
-}
-
 /// The checkpoint is older than a compaction, and the active segment has lost its records. An
 /// interrupted recovery may have dropped that segment already, which leaves only its snapshot.
 #[test]
 fn segment_that_compaction_merged_is_not_taken_for_a_removed_one() {
     for is_active_dropped in [false, true] {
-        let (mut rig, opening) = filled_and_ended_with(compacted(), ProcessEnd::Killed);
+        let mut rig = filled_log(true);
+        let opening = end_process(&mut rig, ProcessEnd::Killed);
         let names = rig.segment_names();
         let [.., merged, active] = &names[..] else { panic!("{names:?}") };
 
@@ -365,7 +359,8 @@ fn segment_that_compaction_merged_is_not_taken_for_a_removed_one() {
 fn compacted_log_never_assigns_the_offsets_of_removed_segments_again() {
     for end in PROCESS_ENDS {
         for count in [1, 2] {
-            let (mut rig, opening) = filled_and_ended_with(compacted(), end);
+            let mut rig = filled_log(true);
+            let opening = end_process(&mut rig, end);
             let removed: Vec<String> = rig.segment_names().into_iter().rev().take(count).collect();
             for name in &removed {
                 rig.remove(name);

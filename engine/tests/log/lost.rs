@@ -13,7 +13,7 @@ fn fill(rig: &mut Rig) {
     }
 }
 
-fn filled_log(cleanup_compact: bool) -> Rig {
+pub(crate) fn filled_log(cleanup_compact: bool) -> Rig {
     let mut rig = Rig::new(LogConfig { cleanup_compact, ..small_segments() });
     fill(&mut rig);
     rig

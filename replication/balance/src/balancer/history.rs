@@ -65,9 +65,9 @@ impl Traffic {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Size {
-    /// This is `None` until a replica has reported its size.
+    /// For a partition that is older than the history, this is `None` until a replica has reported.
     peak: Option<PeakSize>,
     seen_in: u64,
 }
@@ -181,7 +181,9 @@ impl History {
 
     /// Records a partition's size. A round without a report keeps the earlier ones.
     pub(super) fn observe_size(&mut self, id: PartitionId, bytes: Option<u64>) {
-        let size = self.sizes.entry(id).or_default();
+        // A partition that appears after the first round was created empty, so no peak was missed.
+        let peak = (self.round > 1).then(|| PeakSize::new(0));
+        let size = self.sizes.entry(id).or_insert(Size { peak, seen_in: 0 });
         size.seen_in = self.round;
         if let Some(bytes) = bytes {
             size.peak.get_or_insert_with(|| PeakSize::new(bytes)).add(bytes);

@@ -14,7 +14,9 @@ use millrace_replication::controller::{
 };
 use millrace_replication::image::Partition;
 use millrace_replication::placement::FullDirs;
-use millrace_replication::record::{PartitionChangeRecord, PartitionRecord, TopicRecord};
+use millrace_replication::record::{
+    PartitionChangeRecord, PartitionRecord, RemoveTopicRecord, TopicRecord,
+};
 use millrace_replication::{BrokerId, Image, Record};
 use millrace_wire::{PartitionId, Uuid};
 
@@ -535,6 +537,24 @@ fn lasting_change_of_sizes_is_corrected() {
         assert!(rig.run(60).iter().any(|(reason, _)| *reason == Reason::Bytes), "{bytes}");
         assert_eq!(rig.run(60), []);
     }
+}
+
+#[test]
+fn topic_that_is_filled_after_its_creation_excuses_no_imbalance() {
+    let mut rig = Rig::balanced();
+    let layout = rig.partitions().map(|state| [0, 1, 2].map(|index| state.replicas[index].0));
+    let layout: Vec<_> = layout.collect();
+    let final_sizes = rig.skewed(GB * 9 / 10, GB * 6 / 10);
+    rig.apply(&[RemoveTopicRecord { topic_id: TOPIC }.into()]);
+    rig.run(1);
+
+    // The first report has most of the bytes, which would suggest a sawtooth in an older partition.
+    rig.create("t", TOPIC, layout);
+    rig.sizes = [GB / 2; 20];
+    assert_eq!(rig.run(1), []);
+    rig.sizes = final_sizes;
+
+    assert!(rig.run(2).iter().any(|(reason, _)| *reason == Reason::Bytes));
 }
 
 #[test]

@@ -269,3 +269,9 @@ fn cluster_with_three_racks_survives_the_loss_of_one() {
         assert_eq!(outcome.violation, None, "millrace-sim --zones --seeds 1 --start {seed}");
     }
 }
+
+#[test]
+fn grown_cluster_is_balanced_although_its_topics_were_filled_recently() {
+    let outcome = millrace_sim::cluster::balance::play(1_799_428_036_255_786, None);
+    assert_eq!(outcome.violation, None);
+}

@@ -3,7 +3,8 @@
 //! Offsets alone cannot show a loss, because compaction leaves gaps too, and a topic that is no
 //! longer compacted keeps them. The directory is therefore compared with the segments that the log
 //! is known to have had. After a crash that list is a few seconds old, so a difference counts only
-//! if neither retention nor compaction explains it. Both remove a segment's indexes with it.
+//! if neither retention nor compaction explains it. Both remove a segment's indexes and its snapshot
+//! with it, and keep its name as `.log.deleted` for a while.
 //!
 //! `recovery/removed.rs` handles the loss of the last segments.
 
@@ -18,7 +19,7 @@ use crate::segment::{
 };
 
 /// The suffix of a segment that retention or compaction has deleted recently.
-const DELETED_LOG_SUFFIX: &str = ".log.deleted";
+pub(crate) const DELETED_LOG_SUFFIX: &str = ".log.deleted";
 
 /// The segments that a log is known to have had.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +34,8 @@ pub struct Inventory {
     pub(crate) is_exact: bool,
     /// Whether no reboot can have shortened the sealed segments after `safe_end` either.
     pub(crate) has_all_writes: bool,
+    /// Whether each segment that the log has deleted since is still there as `.log.deleted`.
+    pub(crate) has_deleted_names: bool,
 }
 
 /// When missing first segments are a loss. Otherwise the log starts after them.
@@ -95,11 +98,10 @@ impl<'a> SegmentFiles<'a> {
             && self.length(base, OFFSET_INDEX_SUFFIX).is_some()
     }
 
-    /// Whether a sealed segment's `.log` file is gone, but not the files that a roll syncs with
-    /// the directory. A power loss can take the offset index, and the content of the time index.
-    fn has_only_roll_files(&self, base: Offset) -> bool {
-        self.length(base, LOG_SUFFIX).is_none()
-            && self.length(base, TIME_INDEX_SUFFIX).is_some()
+    /// Whether a segment has the files that a roll syncs with the directory, besides its `.log`.
+    /// A power loss can take the offset index, and the content of the time index.
+    fn has_roll_files(&self, base: Offset) -> bool {
+        self.length(base, TIME_INDEX_SUFFIX).is_some()
             && self.length(base, SNAPSHOT_SUFFIX).is_some()
     }
 }
@@ -114,6 +116,7 @@ impl Inventory {
             safe_end: Offset(if is_exact { checkpoint.written } else { checkpoint.recovery_point }),
             is_exact,
             has_all_writes: false,
+            has_deleted_names: false,
         }
     }
 
@@ -129,6 +132,21 @@ impl Inventory {
     fn next_base(&self, base: Offset) -> Option<Offset> {
         let index = self.segments.partition_point(|segment| segment.base_offset <= base.0);
         self.segments.get(index).map(|segment| Offset(segment.base_offset))
+    }
+
+    /// Returns how many bytes of a recorded segment would have survived a crash.
+    pub(crate) fn safe_bytes(&self, base: Offset) -> Option<u64> {
+        let recorded = self.segment(base)?;
+        let recorded_end = self.next_base(base).unwrap_or(self.end);
+        Some(if recorded_end <= self.safe_end { recorded.bytes } else { recorded.synced_bytes })
+    }
+
+    /// Whether each sealed segment that still has its file also has its recorded length.
+    fn has_same_lengths(&self, files: &SegmentFiles<'_>) -> bool {
+        self.segments.iter().rev().skip(1).all(|segment| {
+            let length = files.length(Offset(segment.base_offset), LOG_SUFFIX);
+            length.is_none_or(|length| length == segment.bytes)
+        })
     }
 
     /// Whether the files are these segments, and not a copy that has other boundaries.
@@ -154,16 +172,25 @@ impl Inventory {
             return Vec::new();
         };
         let first = all(LOG_SUFFIX).next().map_or(last, |(base, _)| base);
+        let is_described = self.describes(files);
         // Compaction may have changed the files since an inexact inventory was taken.
-        let is_comparable = (self.is_exact || !is_compacted) && self.describes(files);
+        let is_comparable = is_described && (self.is_exact || !is_compacted);
+        let has_same_lengths = is_described && self.has_same_lengths(files);
 
         // A segment may have existed if the inventory, a marker or an index names it.
         let recorded_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
         let named = all(LOST_SUFFIX).chain(all(TIME_INDEX_SUFFIX)).map(|(base, _)| base);
         let bases: BTreeSet<Offset> = recorded_bases.chain(named).collect();
 
-        let comparison =
-            Comparison { inventory: self, files, first, is_comparable, is_compacted, start_rule };
+        let comparison = Comparison {
+            inventory: self,
+            files,
+            first,
+            is_comparable,
+            has_same_lengths,
+            is_compacted,
+            start_rule,
+        };
         bases.range(..last).filter_map(|base| comparison.loss_at(*base)).collect()
     }
 }
@@ -176,6 +203,8 @@ struct Comparison<'a> {
     first: Offset,
     /// Whether the files should have the lengths that the inventory records.
     is_comparable: bool,
+    /// Whether the remaining sealed segments do have those lengths.
+    has_same_lengths: bool,
     is_compacted: bool,
     start_rule: StartRule,
 }
@@ -233,8 +262,7 @@ impl Comparison<'_> {
             return true;
         }
 
-        // Compaction removes all files of a segment that it merges into an earlier one.
-        if self.is_compacted && !is_at_start && self.files.has_only_roll_files(loss.base) {
+        if self.is_compacted && !is_at_start && is_removed && self.was_not_merged(loss) {
             return true;
         }
 
@@ -245,17 +273,27 @@ impl Comparison<'_> {
         (was_safe || are_indexes_evidence) && self.files.has_only_indexes(loss.base)
     }
 
+    /// Returns whether a segment whose `.log` file is gone cannot be part of an earlier one now.
+    fn was_not_merged(&self, loss: &Loss) -> bool {
+        // Compaction removes all files of a segment that it merges.
+        if self.files.has_roll_files(loss.base) {
+            return true;
+        }
+
+        // The result of a merge can have the first segment's former length, as with records of one
+        // size. Equal lengths therefore need a second sign.
+        let lacks_deletion =
+            self.inventory.has_deleted_names || self.has_file(loss.base, SNAPSHOT_SUFFIX);
+        self.has_same_lengths && lacks_deletion && self.was_safe(loss)
+    }
+
     /// Returns whether some of the missing bytes would have survived a crash.
     fn was_safe(&self, loss: &Loss) -> bool {
         let inventory = self.inventory;
-        let Some(recorded) = inventory.segment(loss.base) else {
+        let Some(safe_bytes) = inventory.safe_bytes(loss.base) else {
             // Without any recorded segment, only the offsets show what was durable.
             return inventory.segments.is_empty() && loss.end <= inventory.safe_end;
         };
-
-        let recorded_end = inventory.next_base(loss.base).unwrap_or(inventory.end);
-        let safe_bytes =
-            if recorded_end <= inventory.safe_end { recorded.bytes } else { recorded.synced_bytes };
         loss.found_bytes < safe_bytes
     }
 }

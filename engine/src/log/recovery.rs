@@ -293,7 +293,7 @@ impl Log {
             && recovery.opening.tails.is_empty()
             && recovery.open_from_checkpoint(self, now, entries)
         {
-            remove_leftovers(self, entries, ops);
+            remove_leftovers(self, now, &recovery.previous.inventory, entries, ops);
             self.find_discarded(now, entries, ops);
             recovery.remove_stale_markers(self, entries, ops);
             return;

@@ -1,8 +1,13 @@
 //! Tests of a log that has lost a sealed segment or a part of one.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use millrace_engine::{LogConfig, Offset, Opening, ReadError, TimestampOutcome};
+use millrace_world::Rng;
 
 use super::TIMESTAMP;
+use super::compaction::{compacted, contents, limits, put};
 use super::external_changes::{PROCESS_ENDS, ProcessEnd, end_process, unreplicated};
 use super::rig::{Rig, base_offset_of, batch, small_segments};
 
@@ -108,6 +113,77 @@ fn removed_segment_of_a_compacted_log_is_lost_even_if_a_crash_took_its_indexes()
 
     rig.reopen(opening);
     assert_eq!(unreadable_offsets(&mut rig), lost);
+}
+
+#[test]
+fn segment_of_a_compacted_log_that_is_removed_with_its_indexes_after_a_crash_is_lost() {
+    // After a reboot, only the snapshot shows that no compaction has merged the segment.
+    for (is_same_boot, keeps_snapshot) in [(true, true), (true, false), (false, true)] {
+        let mut rig = filled_log(true);
+        rig.run_for_ms(70_000);
+        let name = rig.segment_names().remove(2);
+        let opening = end_process(&mut rig, ProcessEnd::Killed);
+        let lost = damage_segment(&mut rig, 2, None);
+        rig.remove(&name.replace(".log", ".index"));
+        rig.remove(&name.replace(".log", ".timeindex"));
+        if !keeps_snapshot {
+            rig.remove(&name.replace(".log", ".snapshot"));
+        }
+
+        rig.reopen(Opening { is_same_boot, ..opening });
+        assert_eq!(unreadable_offsets(&mut rig), lost, "{is_same_boot} {keeps_snapshot}");
+    }
+}
+
+/// All batches have one size, so a merge often leaves the remaining files at their former lengths.
+#[test]
+fn compaction_since_the_checkpoint_is_no_loss_after_any_number_of_crashes() {
+    for seed in 0..3_000 {
+        let mut rng = Rng::new(seed);
+        let file_delete_delay_ms = [0, 60_000, 60_000][rng.index(3)];
+        let config = LogConfig { file_delete_delay_ms, segment_bytes: 100, ..compacted() };
+        let mut rig = Rig::with_seed(seed, config.clone());
+        let mut latest = BTreeMap::new();
+        for _ in 0..5 {
+            let key = format!("key-{}", rng.below(3));
+            let offset = put(&mut rig, &key, Some("value"));
+            latest.insert(key, offset);
+        }
+
+        // Each segment has one batch. Larger segments let compaction merge them.
+        let opening = end_process(&mut rig, ProcessEnd::Stopped);
+        rig.config = Arc::new(LogConfig { segment_bytes: [100, 200, 300][rng.index(3)], ..config });
+        rig.reopen(opening);
+        rig.advance_high_watermark();
+        let checkpoint = Some(rig.log.checkpoint());
+        let mut opening = Opening { checkpoint, is_same_boot: true, ..Opening::default() };
+        assert!(rig.begin_compaction(limits()));
+        rig.run_compaction(rng.below(100));
+        rig.run_for_ms(rng.below(2));
+
+        // No recovery lasts until the next checkpoint.
+        for _ in 0..3 {
+            if rng.chance_per_mille(200) {
+                rig.lose_power();
+                opening.is_same_boot = false;
+            } else {
+                rig.kill();
+            }
+            rig.open(opening.clone());
+            for _ in 0..rng.below(60) {
+                rig.run_turn();
+            }
+        }
+
+        rig.kill();
+        assert_eq!(rig.reopen(opening).losses, [], "seed {seed}");
+        rig.advance_high_watermark();
+        let found = contents(&mut rig).into_iter().map(|entry| (entry.key, entry.offset));
+        assert_eq!(found.collect::<BTreeMap<_, _>>(), latest, "seed {seed}");
+
+        rig.run_for_ms(61_000);
+        assert_eq!(rig.names_ending_with(".deleted"), [""; 0], "seed {seed}");
+    }
 }
 
 #[test]

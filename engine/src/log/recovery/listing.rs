@@ -66,7 +66,8 @@ impl Recovery {
             return Ok(Stage::Changing(prepared));
         }
 
-        self.report.orphan_files += remove_leftovers(log, &entries, ops);
+        self.report.orphan_files +=
+            remove_leftovers(log, now, &self.previous.inventory, &entries, ops);
         log.find_discarded(now, &entries, ops);
         let contents = self.read_listing(log, &entries);
         self.apply_start_marker(log, &entries, ops);
@@ -158,6 +159,9 @@ impl Recovery {
     /// An empty first segment is kept in a compacted log, because the log starts there. In other
     /// logs it means lost data. It is then kept so that recovery sees the gap after it, unless the
     /// whole gap is below the recovery point.
+    ///
+    /// A sealed segment that compaction has emptied since the checkpoint is kept too. After another
+    /// crash, it would otherwise look lost.
     fn drop_empty_segments<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
         if self.opening.is_clean {
             return;
@@ -171,11 +175,16 @@ impl Recovery {
         let is_front_lost = after_gap
             .is_some_and(|segment| segment.base_offset > self.evidence.plan().recovery_point);
         let keeps_first = log.spec.config.cleanup_compact || is_front_lost;
+        let is_compacted = !log.is_uncompacted();
+        let last_with_data = log.segments.iter().rfind(|segment| segment.bytes > 0);
+        let last_with_data = last_with_data.map(|segment| segment.base_offset);
 
         let mut dropped = Vec::new();
         log.segments.retain(|segment| {
             let base = Some(segment.base_offset);
+            let had_bytes = self.previous.inventory.safe_bytes(segment.base_offset) > Some(0);
             let is_kept = segment.bytes > 0
+                || (is_compacted && had_bytes && base < last_with_data)
                 || (!has_bytes && base == last)
                 || (keeps_first && base == first)
                 || self.is_lost(segment.base_offset);

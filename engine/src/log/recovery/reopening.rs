@@ -58,6 +58,7 @@ impl Log {
             // A compaction may have been interrupted.
             is_exact: self.is_uncompacted(),
             has_all_writes: false,
+            has_deleted_names: false,
         };
         // An attempt that ran out of descriptors may already have removed later records.
         let affected = self.segments.index_of(inventory.safe_end);

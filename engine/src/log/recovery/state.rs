@@ -14,6 +14,7 @@ use crate::leader_epoch::LeaderEpochs;
 use crate::log::recovery::decision::{Copies, Evidence, Shutdown};
 use crate::log::recovery::report::RecoveryReport;
 use crate::log::recovery::scan::{Scanner, TruncationReason};
+use crate::log::retention::deletions::DELETED_NAME_MS;
 use crate::log::txn_index::AbortFinder;
 use crate::producer_state::ProducerState;
 use crate::wal::replay::{Replay, Tail};
@@ -90,7 +91,7 @@ impl Previous {
 
 impl Opening {
     /// Returns what the log is known to have had, against which recovery detects lost segments.
-    pub(crate) fn inventory(&self, contract: Durability) -> Inventory {
+    pub(crate) fn inventory(&self, contract: Durability, config: &LogConfig) -> Inventory {
         let mut inventory = match &self.checkpoint {
             Some(checkpoint) => Inventory::new(checkpoint, self.is_clean),
             None => Inventory::default(),
@@ -102,6 +103,9 @@ impl Opening {
             && self.checkpoint.as_ref().is_some_and(|checkpoint| !checkpoint.is_from_earlier_boot);
         // Under the sync contracts, a segment is synced before the next one is created.
         inventory.has_all_writes = contract != Durability::PageCache || was_open_in_this_boot;
+        // After a reboot, the checkpoint may be older than any delay.
+        inventory.has_deleted_names =
+            was_open_in_this_boot && config.file_delete_delay_ms >= DELETED_NAME_MS;
         inventory
     }
 

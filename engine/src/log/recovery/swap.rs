@@ -14,15 +14,16 @@ use millrace_io::reread::exact;
 use millrace_io::{DirEntry, IoError, IoErrorKind, Op, OpenMode};
 
 use crate::Offset;
-use crate::in_flight::Outcome;
+use crate::in_flight::{Outcome, Pending};
+use crate::inventory::DELETED_LOG_SUFFIX;
 use crate::log::Log;
 use crate::log::recovery::scan::{ScanStep, Scanner};
 use crate::log::recovery::state::{Failure, Recovery, Step, Swap, SwapScan, SwapStep};
 use crate::log::txn_index::files::FILE_BYTES_MAX;
 use crate::log::txn_index::{AbortedTxn, ENTRY_BYTES};
 use crate::segment::{
-    CLEANED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, SWAP_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
-    file_name, parse_file_name, swap_name,
+    CLEANED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, SWAP_SUFFIX, TIME_INDEX_SUFFIX,
+    TXN_INDEX_SUFFIX, file_name, parse_file_name, swap_name,
 };
 
 impl Recovery {
@@ -44,8 +45,8 @@ impl Recovery {
         let mut swap = Swap::default();
         let mut has_swap_files = false;
         for (entry, (base, suffix)) in parsed() {
-            // The indexes of a replaced segment would later be taken for the remains of a lost one.
-            if [LOG_SUFFIX, TIME_INDEX_SUFFIX].contains(&suffix)
+            // The other files of a replaced segment would later be taken for the remains of a lost one.
+            if [LOG_SUFFIX, TIME_INDEX_SUFFIX, SNAPSHOT_SUFFIX].contains(&suffix)
                 && swap.existing.last() != Some(&base)
             {
                 swap.existing.push(base);
@@ -186,7 +187,14 @@ impl Swap {
             ScanStep::End { truncation: None, .. } => {
                 let end = scanner.next_offset();
                 let within = self.existing.iter().filter(|other| **other >= base && **other < end);
-                self.covered.extend(within);
+                self.covered.extend(within.clone());
+                // Like a running log, recovery leaves the names of the merged segments. It goes on
+                // without them if the disk is full.
+                for merged in within.filter(|other| **other > base) {
+                    let token = log.in_flight_ops.register(Pending::Housekeeping);
+                    let path = log.spec.dir.join(file_name(*merged, DELETED_LOG_SUFFIX));
+                    ops.push(Op::Touch { token, path });
+                }
 
                 let path = log.spec.dir.join(file_name(base, TXN_INDEX_SUFFIX));
                 let read = |token| Op::ReadWhole { token, path, length_max: FILE_BYTES_MAX };

@@ -260,6 +260,13 @@ impl Deletions {
         }
     }
 
+    /// Adopts a `.log.deleted` file of an earlier process. Its space is freed once the log runs,
+    /// but its name stays until a checkpoint has recorded the deletion.
+    pub(crate) fn keep_name(&mut self, now: Mono, path: PathBuf) {
+        let name_deadline = now.plus_ms(DELETED_NAME_MS);
+        self.schedule(Delayed { name_deadline, ..Delayed::until(now, path) });
+    }
+
     /// Takes the next file that must be removed, and empties the due files whose names must stay.
     /// It frees the queue once that is empty.
     pub(super) fn pop_due<M>(

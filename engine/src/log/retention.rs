@@ -411,6 +411,11 @@ impl Log {
 
     /// Removes the files whose delay is over.
     pub(super) fn remove_due_files<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
+        let deadline = self.deletions.deadline(&self.in_flight_ops);
+        if deadline.is_none_or(|deadline| now.mono < deadline) {
+            return;
+        }
+
         while let Some(path) = self.deletions.pop_due(now.mono, &mut self.in_flight_ops, ops) {
             self.remove_quietly(path, ops);
         }

@@ -149,7 +149,7 @@ impl Log {
         let swap = self.compaction.as_ref().and_then(|run| run.retry_at());
         let sync = if self.sync.is_running() { None } else { self.sync.retry_at() };
         let write = self.held.flush_deadline().or_else(|| self.sync_deadline());
-        earliest([space, idle, swap, sync, write, self.deletions.deadline()])
+        earliest([space, idle, swap, sync, write, self.deletions.deadline(&self.in_flight_ops)])
     }
 
     /// Runs the work that is due at [`Self::next_deadline`]. Calling it at other times is harmless.

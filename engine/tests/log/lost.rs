@@ -138,7 +138,8 @@ fn segment_of_a_compacted_log_that_is_removed_with_its_indexes_after_a_crash_is_
 /// All batches have one size, so a merge often leaves the remaining files at their former lengths.
 #[test]
 fn compaction_since_the_checkpoint_is_no_loss_after_any_number_of_crashes() {
-    for seed in 0..3_000 {
+    // In the last seed, a removal without a delay is due before the renames have ended.
+    for seed in (0..3_000).chain([50_856]) {
         let mut rng = Rng::new(seed);
         let file_delete_delay_ms = [0, 60_000, 60_000][rng.index(3)];
         let config = LogConfig { file_delete_delay_ms, segment_bytes: 100, ..compacted() };
@@ -159,7 +160,10 @@ fn compaction_since_the_checkpoint_is_no_loss_after_any_number_of_crashes() {
         let mut opening = Opening { checkpoint, is_same_boot: true, ..Opening::default() };
         assert!(rig.begin_compaction(limits()));
         rig.run_compaction(rng.below(100));
-        rig.run_for_ms(rng.below(2));
+        // This completes a swap, and removes the `.deleted` files if they have no delay.
+        if rng.chance_per_mille(300) {
+            rig.run_for_ms(1);
+        }
 
         // No recovery lasts until the next checkpoint.
         for _ in 0..3 {

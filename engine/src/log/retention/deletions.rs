@@ -94,9 +94,10 @@ pub(crate) struct Offload {
 }
 
 impl Deletions {
-    /// Returns when the next `.deleted` file must be removed.
-    pub(crate) fn deadline(&self) -> Option<Mono> {
-        self.delayed.front().map(|file| file.deadline)
+    /// Returns when the next `.deleted` file must be removed, unless that waits for a rename.
+    pub(crate) fn deadline(&self, in_flight_ops: &InFlightOps) -> Option<Mono> {
+        let next = self.delayed.front()?;
+        (!is_renaming(in_flight_ops)).then_some(next.deadline)
     }
 
     pub(crate) const fn is_in_flight(&self) -> bool {
@@ -137,9 +138,7 @@ impl Deletions {
         in_flight_ops: &mut InFlightOps,
         ops: &mut Vec<Op<M>>,
     ) {
-        // A removal must not overtake the rename that creates its file.
-        let is_renaming =
-            in_flight_ops.any(|pending| matches!(pending, Pending::DeletedFileRenamed { .. }));
+        let is_renaming = is_renaming(in_flight_ops);
 
         self.delayed.retain_mut(|file| {
             let is_log = file
@@ -311,6 +310,13 @@ impl Deletions {
         let index = self.delayed.partition_point(|other| other.deadline <= file.deadline);
         self.delayed.insert(index, file);
     }
+}
+
+/// Returns whether a file is being renamed to `.deleted`. Removals wait for that. One that overtook
+/// it would leave the file behind, or remove a `.log.deleted` while the segment's snapshot still
+/// has its name. After a crash, that segment would look lost.
+fn is_renaming(in_flight_ops: &InFlightOps) -> bool {
+    in_flight_ops.any(|pending| matches!(pending, Pending::DeletedFileRenamed { .. }))
 }
 
 pub(super) fn deleted_path(path: &Path) -> PathBuf {

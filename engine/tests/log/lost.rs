@@ -117,8 +117,10 @@ fn removed_segment_of_a_compacted_log_is_lost_even_if_a_crash_took_its_indexes()
 
 #[test]
 fn segment_of_a_compacted_log_that_is_removed_with_its_indexes_after_a_crash_is_lost() {
-    // After a reboot, only the snapshot shows that no compaction has merged the segment.
-    for (is_same_boot, keeps_snapshot) in [(true, true), (true, false), (false, true)] {
+    // After a reboot, an unreplicated log needs the snapshot to see that there was no merge.
+    for (is_same_boot, is_replicated, keeps_snapshot) in
+        [(true, true, true), (true, false, false), (false, true, false), (false, false, true)]
+    {
         let mut rig = filled_log(true);
         rig.run_for_ms(70_000);
         let name = rig.segment_names().remove(2);
@@ -130,8 +132,9 @@ fn segment_of_a_compacted_log_that_is_removed_with_its_indexes_after_a_crash_is_
             rig.remove(&name.replace(".log", ".snapshot"));
         }
 
-        rig.reopen(Opening { is_same_boot, ..opening });
-        assert_eq!(unreadable_offsets(&mut rig), lost, "{is_same_boot} {keeps_snapshot}");
+        let opening = Opening { is_same_boot, ..opening };
+        rig.reopen(if is_replicated { opening } else { unreplicated(opening) });
+        assert_eq!(unreadable_offsets(&mut rig), lost, "{is_same_boot} {is_replicated}");
     }
 }
 

@@ -103,9 +103,10 @@ impl Opening {
             && self.checkpoint.as_ref().is_some_and(|checkpoint| !checkpoint.is_from_earlier_boot);
         // Under the sync contracts, a segment is synced before the next one is created.
         inventory.has_all_writes = contract != Durability::PageCache || was_open_in_this_boot;
-        // After a reboot, the checkpoint may be older than any delay.
-        inventory.has_deleted_names =
-            was_open_in_this_boot && config.file_delete_delay_ms >= DELETED_NAME_MS;
+
+        // Only the checkpoint of a replicated log is synced, and so still recent after a reboot.
+        let is_recent = was_open_in_this_boot || self.other_replicas != OtherReplicas::None;
+        inventory.has_deleted_names = is_recent && config.file_delete_delay_ms >= DELETED_NAME_MS;
         inventory
     }
 

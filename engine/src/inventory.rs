@@ -3,8 +3,8 @@
 //! Offsets alone cannot show a loss, because compaction leaves gaps too, and a topic that is no
 //! longer compacted keeps them. The directory is therefore compared with the segments that the log
 //! is known to have had. After a crash that list is a few seconds old, so a difference counts only
-//! if neither retention nor compaction explains it. Both remove a segment's indexes and its snapshot
-//! with it, and keep its name as `.log.deleted` for a while.
+//! if neither retention nor compaction explains it. Both remove a segment's indexes and its
+//! snapshot with it, and keep its name as `.log.deleted` for a while.
 //!
 //! `recovery/removed.rs` handles the loss of the last segments.
 

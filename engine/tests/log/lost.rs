@@ -7,7 +7,7 @@ use millrace_engine::{LogConfig, Offset, Opening, ReadError, TimestampOutcome};
 use millrace_world::Rng;
 
 use super::TIMESTAMP;
-use super::compaction::{compacted, contents, limits, put};
+use super::compaction::{compact, compacted, contents, limits, put};
 use super::external_changes::{PROCESS_ENDS, ProcessEnd, end_process, unreplicated};
 use super::rig::{Rig, base_offset_of, batch, small_segments};
 
@@ -136,6 +136,27 @@ fn segment_of_a_compacted_log_that_is_removed_with_its_indexes_after_a_crash_is_
         rig.reopen(if is_replicated { opening } else { unreplicated(opening) });
         assert_eq!(unreadable_offsets(&mut rig), lost, "{is_same_boot} {is_replicated}");
     }
+}
+
+/// Apache Kafka leaves the checkpoint of an earlier process, which may be of any age.
+#[test]
+fn merge_is_no_loss_if_compaction_has_passed_the_end_of_the_checkpoint() {
+    let mut rig = Rig::new(LogConfig { segment_bytes: 100, ..compacted() });
+    put(&mut rig, "key", Some("value"));
+    put(&mut rig, "key", Some("value"));
+    let checkpoint = Some(rig.log.checkpoint());
+    put(&mut rig, "key", Some("value"));
+
+    let opening = end_process(&mut rig, ProcessEnd::Stopped);
+    rig.config = Arc::new(compacted());
+    rig.reopen(opening);
+    rig.advance_high_watermark();
+    let cleaned_to = compact(&mut rig).expect("dirty enough").cleaned_to;
+    rig.run_for_ms(61_000);
+    rig.kill();
+
+    let opening = Opening { checkpoint, cleaned_to, is_same_boot: true, ..Opening::default() };
+    assert_eq!(rig.reopen(opening).losses, []);
 }
 
 /// All batches have one size, so a merge often leaves the remaining files at their former lengths.

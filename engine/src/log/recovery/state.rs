@@ -106,7 +106,10 @@ impl Opening {
 
         // Only the checkpoint of a replicated log is synced, and so still recent after a reboot.
         let is_recent = was_open_in_this_boot || self.other_replicas != OtherReplicas::None;
-        inventory.has_deleted_names = is_recent && config.file_delete_delay_ms >= DELETED_NAME_MS;
+        // Apache Kafka may have used the directory since, for any length of time.
+        let is_overtaken = self.cleaned_to >= inventory.end;
+        inventory.has_deleted_names =
+            is_recent && !is_overtaken && config.file_delete_delay_ms >= DELETED_NAME_MS;
         inventory
     }
 

@@ -45,7 +45,7 @@ impl Recovery {
         let mut swap = Swap::default();
         let mut has_swap_files = false;
         for (entry, (base, suffix)) in parsed() {
-            // The other files of a replaced segment would later be taken for the remains of a lost one.
+            // The other files of a replaced segment would later make it look lost.
             if [LOG_SUFFIX, TIME_INDEX_SUFFIX, SNAPSHOT_SUFFIX].contains(&suffix)
                 && swap.existing.last() != Some(&base)
             {

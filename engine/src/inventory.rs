@@ -20,6 +20,8 @@ use crate::segment::{
 
 /// The suffix of a segment that retention or compaction has deleted recently.
 pub(crate) const DELETED_LOG_SUFFIX: &str = ".log.deleted";
+/// A `.log.deleted` file that stays this long outlasts the checkpoint that lists its segment.
+pub(crate) const DELETED_NAME_MS: u64 = 60_000;
 
 /// The segments that a log is known to have had.
 #[derive(Clone, Debug, Default)]

@@ -347,6 +347,7 @@ fn segment_that_compaction_merged_is_not_taken_for_a_removed_one() {
                 rig.remove(&name);
             }
         }
+        rig.write_whole(&format!("{merged}.deleted"), Vec::new());
         if !is_active_dropped {
             rig.write_whole(active, Vec::new());
         }

@@ -7,12 +7,11 @@ use std::ops::Range;
 
 use millrace_io::{DirEntry, Op};
 
-use crate::inventory::{SegmentFiles, StartRule};
+use crate::inventory::{DELETED_NAME_MS, SegmentFiles, StartRule};
 use crate::log::Log;
 use crate::log::recovery::decision::{Missing, Remedy};
 use crate::log::recovery::scan::ScannedBatch;
 use crate::log::recovery::state::{Contents, OtherReplicas, Recovery, Step};
-use crate::log::retention::deletions::DELETED_NAME_MS;
 use crate::log::txn_index::AbortFinder;
 use crate::segment::{
     LOG_SUFFIX, LOST_SUFFIX, SYNC_PENDING_FILE, file_name, log_name, parse_file_name,

@@ -16,7 +16,7 @@ use crate::log::recovery::changes::logs;
 use crate::log::recovery::decision::{Copies, Missing, Remedy};
 use crate::log::recovery::state::{Failure, Opening, Recovery, Step};
 use crate::partition_metadata::PARTITION_METADATA_FILE;
-use crate::segment::{LOG_SUFFIX, SNAPSHOT_SUFFIX, log_name, parse_file_name};
+use crate::segment::{DELETED_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX, log_name, parse_file_name};
 use crate::{LeaderEpoch, Offset};
 
 /// Refuses to treat the only complete copy of a partition as empty because its directory is.
@@ -55,8 +55,8 @@ fn removed_tail(
     let has_records = recorded[first_removed..].iter().any(|segment| segment.bytes > 0);
 
     // After a crash, segments and snapshots may be newer than the checkpoint.
-    let named = entries.iter().filter_map(|entry| Some(parse_file_name(&entry.name)?.0));
-    let end = named.clone().fold(Offset(checkpoint.written), Offset::max);
+    let named = entries.iter().filter_map(|entry| parse_file_name(&entry.name));
+    let end = named.clone().map(|(base, _)| base).fold(Offset(checkpoint.written), Offset::max);
 
     let last_file = logs(entries).next_back().map(|(base, _)| base);
     // Retention leaves only an empty segment at the end when it deletes everything.
@@ -64,7 +64,8 @@ fn removed_tail(
     // Compaction merges segments into an earlier one, which can have its former size by chance. It
     // removes all files of the merged segments, but never the last segment. If an interrupted
     // recovery has dropped that one because it was empty, its snapshot remains.
-    let next_named = named.filter(|base| *base >= start).min();
+    let remaining = named.filter(|(_, suffix)| !suffix.ends_with(DELETED_SUFFIX));
+    let next_named = remaining.map(|(base, _)| base).filter(|base| *base >= start).min();
     let has_later_segment =
         last_file > Some(start) || !opening.is_clean && next_named > Some(start);
     let is_merged = is_compacted && has_later_segment;

@@ -8,13 +8,11 @@ use millrace_io::{Mono, Op};
 use crate::Offset;
 use crate::config::LogSpec;
 use crate::in_flight::{InFlightOps, Pending};
+use crate::inventory::DELETED_NAME_MS;
 use crate::log::retention::start_marker::StartMarker;
 use crate::segment::{
     DELETED_SUFFIX, DeletionMode, LOG_SUFFIX, SEGMENT_SUFFIXES, file_name, log_name,
 };
-
-/// A `.log.deleted` file that stays this long outlasts the checkpoint that lists its segment.
-pub(crate) const DELETED_NAME_MS: u64 = 60_000;
 
 /// The deletions that a log has yet to start or finish.
 #[derive(Debug, Default)]

@@ -55,6 +55,8 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
     let settings = "process.roles=broker\nnum.partitions=3\ndefault.replication.factor=2";
     let [first, second] = [2, 3].map(|id| start(id, "PLAINTEXT://127.0.0.1:0", settings));
     let mut client = first.connect();
+    // A broker that is still fenced would get replicas too, but version 0 would omit them.
+    wait_until("both brokers are unfenced", || client.metadata().unwrap().brokers.len() == 2);
 
     // An auto-created topic has the broker's defaults.
     wait_until("the topic exists", || !partitions(&mut client, 1).is_empty());

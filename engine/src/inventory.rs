@@ -177,7 +177,7 @@ impl Inventory {
         let is_described = self.describes(files);
         // Compaction may have changed the files since an inexact inventory was taken.
         let is_comparable = is_described && (self.is_exact || !is_compacted);
-        let has_same_lengths = is_described && self.has_same_lengths(files);
+        let has_same_lengths = is_compacted && is_described && self.has_same_lengths(files);
 
         // A segment may have existed if the inventory, a marker or an index names it.
         let recorded_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
@@ -205,7 +205,7 @@ struct Comparison<'a> {
     first: Offset,
     /// Whether the files should have the lengths that the inventory records.
     is_comparable: bool,
-    /// Whether the remaining sealed segments do have those lengths.
+    /// Whether the log is compacted, and its remaining sealed segments still have those lengths.
     has_same_lengths: bool,
     is_compacted: bool,
     start_rule: StartRule,

@@ -182,9 +182,9 @@ impl Recovery {
         let mut dropped = Vec::new();
         log.segments.retain(|segment| {
             let base = Some(segment.base_offset);
-            let had_bytes = self.previous.inventory.safe_bytes(segment.base_offset) > Some(0);
+            let had_bytes = || self.previous.inventory.safe_bytes(segment.base_offset) > Some(0);
             let is_kept = segment.bytes > 0
-                || (is_compacted && had_bytes && base < last_with_data)
+                || (is_compacted && had_bytes() && base < last_with_data)
                 || (!has_bytes && base == last)
                 || (keeps_first && base == first)
                 || self.is_lost(segment.base_offset);

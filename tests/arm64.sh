@@ -12,6 +12,9 @@ export MILLRACE=${MILLRACE:-$programs/x86_64/millrace}
 export MILLRACE_ARM64=${MILLRACE_ARM64:-$programs/aarch64/millrace}
 # QEMU's default CPU has pointer authentication and SVE, which are slow to emulate.
 export QEMU_CPU=${QEMU_CPU:-cortex-a72}
+# With GLib before 2.76, a child of a program with threads can inherit a held lock of the slice allocator, and then
+# hangs before its exec: https://gitlab.com/qemu-project/qemu/-/issues/285
+export G_SLICE=always-malloc
 work=$target_directory/arm64
 mkdir -p "$work"
 

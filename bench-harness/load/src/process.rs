@@ -107,9 +107,14 @@ impl ServerProcess {
             if let Some(status) = self.child.try_wait()? {
                 bail!("the server exited with {status}:\n{}", dir.log_tail());
             }
-            if response.is_ok() || started.elapsed() > START_TIMEOUT {
-                return response.map(drop).with_context(|| dir.log_tail());
-            }
+
+            let Err(error) = response else { return Ok(()) };
+            ensure!(
+                started.elapsed() <= START_TIMEOUT,
+                "the server did not start within {} s: {error:#}\n{}",
+                START_TIMEOUT.as_secs(),
+                dir.log_tail()
+            );
         }
     }
 

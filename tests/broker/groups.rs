@@ -10,6 +10,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use millrace_net::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -440,6 +441,18 @@ fn a_large_group_of_the_consumer_protocol_gets_a_balanced_assignment() {
         started.elapsed(),
         broker.cpu_time().saturating_sub(cpu)
     );
+}
+
+#[test]
+fn groups_have_a_coordinator_even_if_the_configured_segments_are_too_small() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &["--set", "offsets.topic.segment.bytes=2048"]);
+    let mut connection = broker.connect();
+
+    let request = FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() };
+    wait_until("the group has a coordinator", || {
+        connection.request(&request, 3).unwrap().error_code == 0
+    });
 }
 
 #[test]

@@ -601,7 +601,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "offsets.topic.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Used,
         "Replication factor of the offsets topic, limited to the number of brokers.";
     "offsets.topic.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
-        "Segment size of the offsets topic, in bytes.";
+        "Segment size of the offsets topic, in bytes. Less than 1 MiB counts as 1 MiB.";
     "principal.builder.class" Class Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"), Any, PerBroker, Unsupported("derive principals by custom rules"),
         "Java class that builds the principal of a connection.";
     "process.roles" List Some("broker,controller"), SetNotEmpty(&["broker", "controller"]), ReadOnly, Used,
@@ -835,7 +835,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "share.coordinator.state.topic.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Used,
         "Replication factor of the share state topic.";
     "share.coordinator.state.topic.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
-        "Segment size of the share state topic, in bytes.";
+        "Segment size of the share state topic, in bytes. Less than 1 MiB counts as 1 MiB.";
     "share.coordinator.threads" Int Some("1"), AtLeast(1), ReadOnly, Accepted,
         "Number of threads of the share coordinator.";
     "share.coordinator.write.timeout.ms" Int Some("5000"), AtLeast(1), ReadOnly, Used,
@@ -919,7 +919,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "transaction.state.log.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Used,
         "Replication factor of the transaction state topic, limited to the number of brokers.";
     "transaction.state.log.segment.bytes" Int Some("104857600"), AtLeast(1), ReadOnly, Used,
-        "Segment size of the transaction topic, in bytes.";
+        "Segment size of the transaction topic, in bytes. Less than 1 MiB counts as 1 MiB.";
     "transaction.two.phase.commit.enable" Boolean Some("false"), Any, ReadOnly, Unsupported("keep prepared transactions until an outside coordinator ends them"),
         "Whether an external coordinator may prepare transactions (two-phase commit).";
     "transactional.id.expiration.ms" Int Some("604800000"), AtLeast(1), ReadOnly, Used,

@@ -22,6 +22,8 @@ use crate::shard::context::{OFFSETS_TOPIC, PartitionId};
 
 /// The limit on a batch's decompressed size. Millrace writes these batches uncompressed.
 const BATCH_BYTES_MAX: usize = 100 << 20;
+/// The least `segment.bytes`. With less, the controller would refuse to create the topic.
+const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 
 /// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
@@ -62,7 +64,10 @@ pub(crate) fn internal_topic(
         assignments: Vec::new(),
         configs: vec![
             config("cleanup.policy", "compact".to_owned()),
-            config("segment.bytes", view.int(size.segment_bytes).to_string()),
+            config(
+                "segment.bytes",
+                view.int(size.segment_bytes).max(SEGMENT_BYTES_MIN).to_string(),
+            ),
         ],
     }
 }

@@ -36,7 +36,7 @@ pub struct Inventory {
     pub(crate) is_exact: bool,
     /// Whether no reboot can have shortened the sealed segments after `safe_end` either.
     pub(crate) has_all_writes: bool,
-    /// Whether each segment that the log has deleted since is still there as `.log.deleted`.
+    /// Whether each segment that compaction has merged since is still there as `.log.deleted`.
     pub(crate) has_deleted_names: bool,
 }
 
@@ -143,14 +143,6 @@ impl Inventory {
         Some(if recorded_end <= self.safe_end { recorded.bytes } else { recorded.synced_bytes })
     }
 
-    /// Whether each sealed segment that still has its file also has its recorded length.
-    fn has_same_lengths(&self, files: &SegmentFiles<'_>) -> bool {
-        self.segments.iter().rev().skip(1).all(|segment| {
-            let length = files.length(Offset(segment.base_offset), LOG_SUFFIX);
-            length.is_none_or(|length| length == segment.bytes)
-        })
-    }
-
     /// Whether the files are these segments, and not a copy that has other boundaries.
     fn describes(&self, files: &SegmentFiles<'_>) -> bool {
         let Some(first) = self.segments.first() else { return false };
@@ -177,7 +169,6 @@ impl Inventory {
         let is_described = self.describes(files);
         // Compaction may have changed the files since an inexact inventory was taken.
         let is_comparable = is_described && (self.is_exact || !is_compacted);
-        let has_same_lengths = is_compacted && is_described && self.has_same_lengths(files);
 
         // A segment may have existed if the inventory, a marker or an index names it.
         let recorded_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
@@ -188,8 +179,8 @@ impl Inventory {
             inventory: self,
             files,
             first,
+            is_described,
             is_comparable,
-            has_same_lengths,
             is_compacted,
             start_rule,
         };
@@ -203,10 +194,10 @@ struct Comparison<'a> {
     files: &'a SegmentFiles<'a>,
     /// The base offset of the first `.log` file.
     first: Offset,
+    /// Whether the files are the inventory's segments, and not a copy that has other boundaries.
+    is_described: bool,
     /// Whether the files should have the lengths that the inventory records.
     is_comparable: bool,
-    /// Whether the log is compacted, and its remaining sealed segments still have those lengths.
-    has_same_lengths: bool,
     is_compacted: bool,
     start_rule: StartRule,
 }
@@ -282,11 +273,24 @@ impl Comparison<'_> {
             return true;
         }
 
-        // The result of a merge can have the first segment's former length, as with records of one
-        // size. Equal lengths therefore need a second sign.
-        let lacks_deletion =
-            self.inventory.has_deleted_names || self.has_file(loss.base, SNAPSHOT_SUFFIX);
-        self.has_same_lengths && lacks_deletion && self.was_safe(loss)
+        // A merge leaves a `.log.deleted` file, removes the snapshot and rewrites the preceding
+        // segment. One sign against it is not enough: the checkpoint may be outdated, a crash may
+        // have left the snapshot, and records of one size often give the same length again.
+        let signs = [
+            self.inventory.has_deleted_names,
+            self.has_file(loss.base, SNAPSHOT_SUFFIX),
+            self.follows_recorded_length(loss.base),
+        ];
+        let sign_count = signs.into_iter().filter(|sign| *sign).count();
+        sign_count >= 2 && self.is_described && self.was_safe(loss)
+    }
+
+    /// Returns whether the last `.log` file before `base` has the length that the inventory records.
+    fn follows_recorded_length(&self, base: Offset) -> bool {
+        let mut earlier = self.files.0.range((LOG_SUFFIX, Offset(0))..(LOG_SUFFIX, base));
+        earlier.next_back().is_some_and(|((_, previous), length)| {
+            self.inventory.segment(*previous).is_some_and(|recorded| recorded.bytes == *length)
+        })
     }
 
     /// Returns whether some of the missing bytes would have survived a crash.

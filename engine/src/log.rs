@@ -186,8 +186,7 @@ impl Log {
     /// Otherwise the end of the log is recovered from its files (see `recovery.rs`).
     pub fn open<M>(spec: LogSpec, opening: Opening, now: Now, ops: &mut Vec<Op<M>>) -> Self {
         let mut log = Self::new(spec, now);
-        let inventory = opening.inventory(log.appender.contract(), &log.spec.config);
-        let previous = Previous::from_inventory(inventory);
+        let previous = Previous::from_inventory(opening.inventory(log.appender.contract()));
         log.compacted.restore_deletions(opening.checkpoint.as_ref());
         log.begin_recovery(opening, previous, ops);
         log

@@ -138,6 +138,31 @@ fn segment_of_a_compacted_log_that_is_removed_with_its_indexes_after_a_crash_is_
     }
 }
 
+#[test]
+fn compaction_since_the_checkpoint_does_not_hide_a_removed_segment() {
+    // Each case has the segment that has shrunk, and whether the removed one keeps its snapshot.
+    for (shrunk, keeps_snapshot) in [(0, false), (1, true)] {
+        for file_delete_delay_ms in [0, 60_000] {
+            let config =
+                LogConfig { file_delete_delay_ms, cleanup_compact: true, ..small_segments() };
+            let mut rig = Rig::new(config);
+            fill(&mut rig);
+            let removed = rig.segment_names().remove(2);
+            let opening = end_process(&mut rig, ProcessEnd::Killed);
+
+            damage_segment(&mut rig, shrunk, Some(3 * batch_bytes()));
+            let suffixes = [".log", ".index", ".timeindex", ".snapshot"];
+            for suffix in &suffixes[..if keeps_snapshot { 3 } else { 4 }] {
+                rig.remove(&removed.replace(".log", suffix));
+            }
+
+            let lost: Vec<i64> =
+                rig.reopen(opening).losses.iter().map(|loss| loss.base.0).collect();
+            assert_eq!(lost, [base_offset_of(&removed)], "{shrunk} {file_delete_delay_ms}");
+        }
+    }
+}
+
 /// Apache Kafka leaves the checkpoint of an earlier process, which may be of any age.
 #[test]
 fn merge_is_no_loss_if_compaction_has_passed_the_end_of_the_checkpoint() {
@@ -184,7 +209,7 @@ fn compaction_since_the_checkpoint_is_no_loss_after_any_number_of_crashes() {
         let mut opening = Opening { checkpoint, is_same_boot: true, ..Opening::default() };
         assert!(rig.begin_compaction(limits()));
         rig.run_compaction(rng.below(100));
-        // This completes a swap, and removes the `.deleted` files if they have no delay.
+        // This completes a swap, and empties or removes the `.deleted` files if they have no delay.
         if rng.chance_per_mille(300) {
             rig.run_for_ms(1);
         }

@@ -9,7 +9,7 @@ use millrace_io::{FileRef, IoError, Mono};
 use crate::Offset;
 use crate::checkpoint::{PartitionCheckpoint, SegmentCheckpoint, find_segment};
 use crate::config::{Durability, LogConfig};
-use crate::inventory::{DELETED_NAME_MS, Inventory};
+use crate::inventory::Inventory;
 use crate::leader_epoch::LeaderEpochs;
 use crate::log::recovery::decision::{Copies, Evidence, Shutdown};
 use crate::log::recovery::report::RecoveryReport;
@@ -90,7 +90,7 @@ impl Previous {
 
 impl Opening {
     /// Returns what the log is known to have had, against which recovery detects lost segments.
-    pub(crate) fn inventory(&self, contract: Durability, config: &LogConfig) -> Inventory {
+    pub(crate) fn inventory(&self, contract: Durability) -> Inventory {
         let mut inventory = match &self.checkpoint {
             Some(checkpoint) => Inventory::new(checkpoint, self.is_clean),
             None => Inventory::default(),
@@ -107,8 +107,7 @@ impl Opening {
         let is_recent = was_open_in_this_boot || self.other_replicas != OtherReplicas::None;
         // Apache Kafka may have used the directory since, for any length of time.
         let is_overtaken = self.cleaned_to >= inventory.end;
-        inventory.has_deleted_names =
-            is_recent && !is_overtaken && config.file_delete_delay_ms >= DELETED_NAME_MS;
+        inventory.has_deleted_names = is_recent && !is_overtaken;
         inventory
     }
 

@@ -221,7 +221,7 @@ impl Deletions {
             let path = spec.dir.join(file_name(base, suffix));
             match mode {
                 DeletionMode::Rename if suffix != LOG_SUFFIX => {
-                    self.rename(path, deadline, in_flight_ops, ops);
+                    self.schedule(Delayed::until(deadline, begin_rename(path, in_flight_ops, ops)));
                 }
                 // The `.log` file is already renamed.
                 DeletionMode::Rename => {
@@ -242,7 +242,8 @@ impl Deletions {
     }
 
     /// Deletes all files of a segment that compaction has replaced. They need no order, because
-    /// the `.swap` file covers their offsets.
+    /// the `.swap` file covers their offsets. Recovery takes the segment for lost unless the name
+    /// of its `.log.deleted` file remains.
     pub(crate) fn delete_replaced<M>(
         &mut self,
         now: Mono,
@@ -253,7 +254,12 @@ impl Deletions {
     ) {
         let deadline = now.plus_ms(spec.config.file_delete_delay_ms);
         for suffix in SEGMENT_SUFFIXES {
-            self.rename(spec.dir.join(file_name(base, suffix)), deadline, in_flight_ops, ops);
+            let path = begin_rename(spec.dir.join(file_name(base, suffix)), in_flight_ops, ops);
+            let mut file = Delayed::until(deadline, path);
+            if suffix == LOG_SUFFIX {
+                file.name_deadline = now.plus_ms(DELETED_NAME_MS);
+            }
+            self.schedule(file);
         }
     }
 
@@ -288,26 +294,24 @@ impl Deletions {
         None
     }
 
-    /// Renames a file to `.deleted` and schedules its removal.
-    fn rename<M>(
-        &mut self,
-        from: PathBuf,
-        deadline: Mono,
-        in_flight_ops: &mut InFlightOps,
-        ops: &mut Vec<Op<M>>,
-    ) {
-        let to = deleted_path(&from);
-        let token = in_flight_ops.register(Pending::DeletedFileRenamed { file: from.clone() });
-        ops.push(Op::Rename { token, from, to: to.clone() });
-        self.schedule(Delayed::until(deadline, to));
-    }
-
     /// Schedules a file's removal. It inserts in order, because the configured delay may have
     /// changed.
     fn schedule(&mut self, file: Delayed) {
         let index = self.delayed.partition_point(|other| other.deadline <= file.deadline);
         self.delayed.insert(index, file);
     }
+}
+
+/// Starts to rename a file to `.deleted`, and returns its new path.
+fn begin_rename<M>(
+    from: PathBuf,
+    in_flight_ops: &mut InFlightOps,
+    ops: &mut Vec<Op<M>>,
+) -> PathBuf {
+    let to = deleted_path(&from);
+    let token = in_flight_ops.register(Pending::DeletedFileRenamed { file: from.clone() });
+    ops.push(Op::Rename { token, from, to: to.clone() });
+    to
 }
 
 /// Returns whether a file is being renamed to `.deleted`. Removals wait for that. One that overtook

@@ -137,10 +137,16 @@ impl Inventory {
     }
 
     /// Returns how many bytes of a recorded segment would have survived a crash.
-    pub(crate) fn safe_bytes(&self, base: Offset) -> Option<u64> {
+    fn safe_bytes(&self, base: Offset) -> Option<u64> {
         let recorded = self.segment(base)?;
         let recorded_end = self.next_base(base).unwrap_or(self.end);
         Some(if recorded_end <= self.safe_end { recorded.bytes } else { recorded.synced_bytes })
+    }
+
+    /// Returns whether a segment is recorded, and no crash can be the reason if it is empty.
+    pub(crate) fn is_durable(&self, base: Offset) -> bool {
+        let is_sealed = self.next_base(base).is_some_and(|end| end <= self.safe_end);
+        self.safe_bytes(base).is_some_and(|bytes| bytes > 0 || is_sealed)
     }
 
     /// Whether the files are these segments, and not a copy that has other boundaries.

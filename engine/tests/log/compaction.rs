@@ -10,6 +10,7 @@ use millrace_engine::{
 use millrace_world::{Faults, Rng, World, WorldConfig};
 
 use super::TIMESTAMP;
+use super::external_changes::{ProcessEnd, end_process};
 use super::rig::{FIRST_SEGMENT, Rig, base_offset_of, validated};
 
 /// A record that was read from the log.
@@ -168,6 +169,20 @@ fn small_segments_are_merged_and_their_files_deleted_after_the_delay() {
     rig.run_for_ms(120_000);
     assert!(!rig.file_names().iter().any(|name| name.ends_with(".deleted")));
     assert_eq!(rig.segment_names().len(), rig.log.segment_count());
+}
+
+#[test]
+fn crash_leaves_no_snapshots_of_emptied_segments_behind() {
+    let mut rig = Rig::new(compacted());
+    overwrite_keys(&mut rig, 300);
+    compact(&mut rig).expect("dirty enough");
+    let opening = end_process(&mut rig, ProcessEnd::Killed);
+    rig.reopen(opening);
+
+    overwrite_keys(&mut rig, 30);
+    compact(&mut rig).expect("dirty enough");
+    let snapshots = rig.names_ending_with(".snapshot");
+    assert!(snapshots.len() <= rig.log.segment_count(), "{snapshots:?}");
 }
 
 #[test]

@@ -160,8 +160,8 @@ impl Recovery {
     /// logs it means lost data. It is then kept so that recovery sees the gap after it, unless the
     /// whole gap is below the recovery point.
     ///
-    /// A sealed segment that compaction has emptied since the checkpoint is kept too. After another
-    /// crash, it would otherwise look lost.
+    /// A segment of the checkpoint that compaction has emptied is kept too, until a merge deletes
+    /// it with its snapshot. After another crash, it could otherwise look lost.
     fn drop_empty_segments<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) {
         if self.opening.is_clean {
             return;
@@ -182,9 +182,9 @@ impl Recovery {
         let mut dropped = Vec::new();
         log.segments.retain(|segment| {
             let base = Some(segment.base_offset);
-            let had_bytes = || self.previous.inventory.safe_bytes(segment.base_offset) > Some(0);
+            let is_durable = || self.previous.inventory.is_durable(segment.base_offset);
             let is_kept = segment.bytes > 0
-                || (is_compacted && had_bytes() && base < last_with_data)
+                || (is_compacted && is_durable() && base < last_with_data)
                 || (!has_bytes && base == last)
                 || (keeps_first && base == first)
                 || self.is_lost(segment.base_offset);

@@ -12,6 +12,9 @@ use millrace_replication::config_key::{ConfigKey, ConfigTables, Status, find_key
 pub use broker::{AUTHORIZER, BROKER};
 pub use topic::{CLIENT_METRICS, GROUP, TOPIC};
 
+/// The least `segment.bytes` and `log.segment.bytes`.
+pub(crate) const SEGMENT_BYTES_MIN: i32 = 1 << 20;
+
 /// Defines a table. Each entry is `"name" Kind default, rule, update mode, status,
 /// "documentation";`.
 macro_rules! keys {

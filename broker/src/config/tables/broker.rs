@@ -12,7 +12,7 @@ use millrace_replication::config_key::{
     UpdateMode,
 };
 
-use super::keys;
+use super::{SEGMENT_BYTES_MIN, keys};
 
 /// The effect that an operator expects of an unsupported `sasl.*` setting.
 const SASL: &str = "admit only authenticated clients";
@@ -386,7 +386,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Maximum random jitter that is subtracted from the roll time of a segment, in milliseconds.";
     "log.roll.ms" Long None, Any, ClusterWide, Used,
         "Time after which a new segment is rolled, in milliseconds.";
-    "log.segment.bytes" Int Some("1073741824"), AtLeast(1_048_576), ClusterWide, Used,
+    "log.segment.bytes" Int Some("1073741824"), AtLeast(SEGMENT_BYTES_MIN as i64), ClusterWide, Used,
         "Size at which a new segment is rolled, in bytes.";
     "log.segment.delete.delay.ms" Long Some("60000"), AtLeast(0), ClusterWide, Used,
         "Delay between removing a segment from the log and deleting its files, in milliseconds.";

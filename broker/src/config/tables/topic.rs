@@ -10,7 +10,7 @@ use millrace_replication::config_key::{
     UpdateMode,
 };
 
-use super::keys;
+use super::{SEGMENT_BYTES_MIN, keys};
 
 /// The topic settings, sorted by name.
 pub const TOPIC: &[ConfigKey] = keys! {
@@ -92,7 +92,7 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Size of a partition above which its oldest segments are deleted, in bytes; -1 means no limit.";
     "retention.ms" Long Some("604800000"), AtLeast(-1), ClusterWide, Used,
         "Time for which a partition retains data, in milliseconds; -1 means no limit.";
-    "segment.bytes" Int Some("1073741824"), AtLeast(1_048_576), ClusterWide, Used,
+    "segment.bytes" Int Some("1073741824"), AtLeast(SEGMENT_BYTES_MIN as i64), ClusterWide, Used,
         "Size at which a new segment is rolled, in bytes.";
     "segment.index.bytes" Int Some("10485760"), AtLeast(4), ClusterWide, Used,
         "Maximum size of a segment's offset index or time index, in bytes.";

@@ -17,13 +17,12 @@ use millrace_replication::placement::running_nodes;
 use millrace_wire::{TooLong, Uuid, WireError};
 
 use crate::config::key::NumberKey;
+use crate::config::tables::SEGMENT_BYTES_MIN;
 use crate::config::{View, setting};
 use crate::shard::context::{OFFSETS_TOPIC, PartitionId};
 
 /// The limit on a batch's decompressed size. Millrace writes these batches uncompressed.
 const BATCH_BYTES_MAX: usize = 100 << 20;
-/// The least `segment.bytes`. With less, the controller would refuse to create the topic.
-const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 
 /// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
@@ -54,6 +53,8 @@ pub(crate) fn internal_topic(
 ) -> NewTopic {
     let brokers = i16::try_from(running_nodes(image)).unwrap_or(i16::MAX);
     let wanted = i16::try_from(view.int(size.replication_factor)).unwrap_or(i16::MAX);
+    // With less, the controller would refuse to create the topic.
+    let segment_bytes = view.int(size.segment_bytes).max(SEGMENT_BYTES_MIN);
 
     let config = |name: &str, value: String| (name.to_owned(), Some(value));
     NewTopic {
@@ -64,10 +65,7 @@ pub(crate) fn internal_topic(
         assignments: Vec::new(),
         configs: vec![
             config("cleanup.policy", "compact".to_owned()),
-            config(
-                "segment.bytes",
-                view.int(size.segment_bytes).max(SEGMENT_BYTES_MIN).to_string(),
-            ),
+            config("segment.bytes", segment_bytes.to_string()),
         ],
     }
 }

@@ -173,23 +173,14 @@ impl Inventory {
         };
         let first = all(LOG_SUFFIX).next().map_or(last, |(base, _)| base);
         let is_described = self.describes(files);
-        // Compaction may have changed the files since an inexact inventory was taken.
-        let is_comparable = is_described && (self.is_exact || !is_compacted);
 
         // A segment may have existed if the inventory, a marker or an index names it.
         let recorded_bases = self.segments.iter().map(|segment| Offset(segment.base_offset));
         let named = all(LOST_SUFFIX).chain(all(TIME_INDEX_SUFFIX)).map(|(base, _)| base);
         let bases: BTreeSet<Offset> = recorded_bases.chain(named).collect();
 
-        let comparison = Comparison {
-            inventory: self,
-            files,
-            first,
-            is_described,
-            is_comparable,
-            is_compacted,
-            start_rule,
-        };
+        let comparison =
+            Comparison { inventory: self, files, first, is_described, is_compacted, start_rule };
         bases.range(..last).filter_map(|base| comparison.loss_at(*base)).collect()
     }
 }
@@ -202,8 +193,6 @@ struct Comparison<'a> {
     first: Offset,
     /// Whether the files are the inventory's segments, and not a copy that has other boundaries.
     is_described: bool,
-    /// Whether the files should have the lengths that the inventory records.
-    is_comparable: bool,
     is_compacted: bool,
     start_rule: StartRule,
 }
@@ -257,7 +246,9 @@ impl Comparison<'_> {
         // Retention may have deleted the first segments since an inexact inventory was taken.
         let is_conclusive =
             !is_at_start || self.inventory.is_exact || self.start_rule == StartRule::Strict;
-        if was_safe && self.is_comparable && is_conclusive {
+        // Compaction may have changed the files since then too.
+        let is_comparable = self.is_described && (self.inventory.is_exact || !self.is_compacted);
+        if was_safe && is_comparable && is_conclusive {
             return true;
         }
 

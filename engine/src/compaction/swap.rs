@@ -4,7 +4,7 @@
 //! 2. The directory is synced, which commits the new segment.
 //! 3. The new segment replaces the old ones in memory, once none is being loaded or flushed.
 //! 4. The other segments' files are renamed to `.deleted`, and removed after
-//!    `file.delete.delay.ms`.
+//!    `file.delete.delay.ms`. The name of each `.log.deleted` stays for at least a minute.
 //! 5. The `.swap` suffixes are dropped, which overwrites the old files of segment `X`.
 //!
 //! If a `.cleaned` file exists after a crash, recovery removes all new files and keeps the old

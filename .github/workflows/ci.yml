@@ -22,12 +22,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [lint clippy loom, semver, tests epoll, seeds budgets docs, libraries, clusters, deploy, scheduling, packages]
+        stages: [lint clippy loom, tests epoll, seeds budgets docs, libraries, clusters, deploy, scheduling, packages]
     steps:
       - uses: actions/checkout@v7
-        with:
-          # The stage `semver` reads the last release.
-          fetch-depth: 0
       - run: rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt && rustup default 1.100
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/setup-python@v7

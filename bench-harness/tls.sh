@@ -31,7 +31,7 @@ store=("ssl.keystore.type=PKCS12" "ssl.keystore.location=$work/certs/broker.p12"
 plain=([millrace]=127.0.0.1:$a [kafka]=127.0.0.1:$c)
 tls=([millrace]=127.0.0.1:$b [kafka]=127.0.0.1:$d)
 printf '%s\n' "listeners=PLAINTEXT://${plain[millrace]},SSL://${tls[millrace]}" "log.dirs=$work/millrace" node.id=1 \
-    millrace.admin.listener= "${store[@]}" >"$work/millrace.properties"
+    millrace.admin.listener= millrace.durability=page-cache "${store[@]}" >"$work/millrace.properties"
 # shellcheck disable=SC2086
 "$MILLRACE" serve --config "$work/millrace.properties" ${MILLRACE_ARGS:-} >"$work/millrace.log" 2>&1 &
 process[millrace]=$!

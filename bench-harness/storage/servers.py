@@ -19,6 +19,7 @@ from kafka.record.default_records import DefaultRecordBatchBuilder  # type: igno
 INTEROP = Path(__file__).resolve().parents[2] / "tests/interop"
 # A segment closes when a record is this much newer than its first one.
 SEGMENT_MS = 3_000_000
+CLOSING_SEGMENT_MS = 3000
 # Millrace updates its backlog every second, so only several readings of zero show that it has finished.
 IDLE_READINGS = 8
 
@@ -97,7 +98,7 @@ def start_servers(stack: ExitStack, work: Path) -> tuple[Server, Server]:
     millrace = Server(free_port(), work / "millrace", free_port())
     spawn(stack, work / "millrace.log", os.environ["MILLRACE"], "--data-dir", millrace.logs, "--shards=1",
           "--listen", millrace.address, f"--admin=127.0.0.1:{millrace.admin_port}",
-          "--set=millrace.segment.compression.lag.ms=0")
+          "--set=millrace.durability=page-cache", "--set=millrace.segment.compression.lag.ms=0")
 
     await_listener(kafka.port)
     await_listener(millrace.port)
@@ -135,8 +136,13 @@ class Topic:
                     raise RuntimeError(f"{self.name}-{index} has refused a batch with error {error}")
 
     def close_segments(self) -> None:
-        last = build_batch([b""], int(time.time() * 1000) + SEGMENT_MS + 1000)
+        """Kafka rolls a segment by its timestamps, and Millrace by the time of its first append."""
+        self.server.query(f"topic alter {self.name} --set segment.ms={CLOSING_SEGMENT_MS}")
+        time.sleep(CLOSING_SEGMENT_MS / 1000 + 1)
+
+        last = build_batch([b""], int(time.time() * 1000))
         self.append((index, last) for index in range(self.partitions))
+        self.server.query(f"topic alter {self.name} --set segment.ms={SEGMENT_MS}")
         self.server.await_compression()
 
     def closed_bytes(self, *suffixes: str) -> int:

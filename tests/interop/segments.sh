@@ -56,18 +56,12 @@ done
 await "all lines have arrived" has_all_lines "$leader"
 for shipper in "${shippers[@]}"; do stop_node "$shipper" || true; done
 
-# A record beyond segment.ms closes the last segment that has the shippers' lines.
+# A short segment.ms closes the last segment that has the shippers' lines. One more line then stays uncompressed.
 shipped=$(wc -l <"$WORK/sent")
-echo end >>"$WORK/sent"
-"$INTEROP_CACHE/python/bin/python" - "$leader" <<'PYTHON'
-import sys, time
-from confluent_kafka import Producer
-
-producer = Producer({"bootstrap.servers": sys.argv[1]})
-producer.produce("lines", b"end", timestamp=int(time.time() + 1800) * 1000)
-sys.exit(producer.flush(60))
-PYTHON
+"$MILLRACE" topic alter lines -b "$leader" --set segment.ms=1s
 await "all shipped lines are compressed" is_compressed_below "$shipped"
+"$MILLRACE" topic alter lines -b "$leader" --set segment.ms=20m
+echo end | tee -a "$WORK/sent" | "$MILLRACE" produce lines -b "$leader"
 
 read_kcat "$leader" 0 >"$WORK/stored"
 cut -d' ' -f2- "$WORK/stored" | sort | cmp - <(sort "$WORK/sent") || fail "the topic has other lines"

@@ -599,7 +599,8 @@ public class Behaviours {
         write(old, 0, 30, 100_000, now - 3_600_000);
         say("segments before", () -> files(old) > 1);
         say("earliest before", () -> offset(old, OffsetSpec.earliest()));
-        configure(old, set, "retention.ms", "60000");
+        // Millrace also keeps a segment for retention.ms after its last append.
+        configure(old, set, "retention.ms", "5000");
         say("retention.ms empties", () -> soon(20, () -> offset(old, OffsetSpec.earliest()) == 30));
         say("latest stays", () -> offset(old, OffsetSpec.latest()));
         write(old, 0, 1, 100, now);

@@ -84,7 +84,7 @@ def move_directory(cluster, cpu):
     node.wrapper = ["env", f"QEMU_CPU={cpu}"]
     cluster.start(node)
     cluster.topic([node])
-    cluster.topic(*[[node]] * len(CODECS), name="cached", segment_bytes=1 << 20)
+    cluster.topic(*[[node]] * len(CODECS), name="cached", segment_bytes=1 << 20, millrace_durability="page-cache")
     cluster.topic(*[[node]] * len(CODECS), name="synced", flush_messages=1)
     acknowledged = {(topic, partition): {} for topic in ("cached", "synced") for partition in range(len(CODECS))}
     producer = transactional_producer(cluster)

@@ -28,7 +28,8 @@ WARM_UP_SECONDS = 5
 
 
 def start(it: Cluster, data: str | None = None, **topic_config: str) -> Node:
-    node = it.node(**{"millrace.shards": 2, "offsets.topic.replication.factor": 1})
+    # Producers wait for fsyncs only where a situation stages that.
+    node = it.node(**{"millrace.shards": 2, "offsets.topic.replication.factor": 1, "millrace.durability": "page-cache"})
     node.data = data or node.data
     it.start(node)
     it.topic(*[[node]] * PARTITIONS, **topic_config)
@@ -99,11 +100,11 @@ def nothing_is_wrong(it: Cluster) -> None:
         expect(it, "none")
 
 
-def slow_disk(it: Cluster, durability: str) -> None:
+def slow_disk(it: Cluster, durability: str, *parts: str) -> None:
     with Disk(it, "2G") as disk:
         node = start(it, f"{disk.path}/data", **{"millrace.durability": durability})
         with limited_writes(node.process.process.pid, disk.path, 2_000_000), producing(it, 16_000):
-            expect(it, "disk", "faster disk")
+            expect(it, "disk", "faster disk", *parts)
         node.kill()
 
 
@@ -113,6 +114,10 @@ def the_disk_is_slower_than_the_producers(it: Cluster) -> None:
 
 def producers_wait_for_slow_fsyncs(it: Cluster) -> None:
     slow_disk(it, "group-commit")
+
+
+def producers_wait_for_the_fsyncs_of_the_default_contract(it: Cluster) -> None:
+    slow_disk(it, "auto", "fsync", "millrace.durability=page-cache")
 
 
 def the_link_from_producers_is_thin(it: Cluster) -> None:
@@ -153,7 +158,7 @@ def the_cpu_quota_is_too_low(it: Cluster) -> None:
 
 SITUATIONS = [nothing_is_wrong, the_disk_is_slower_than_the_producers, producers_wait_for_slow_fsyncs,
               the_link_from_producers_is_thin, the_link_to_a_consumer_is_thin, batches_are_tiny, one_partition_is_hot,
-              the_cpu_quota_is_too_low]
+              the_cpu_quota_is_too_low, producers_wait_for_the_fsyncs_of_the_default_contract]
 
 if os.environ.get("BOTTLENECKS_PID") != str(os.getpid()):
     os.environ["BOTTLENECKS_PID"] = str(os.getpid())

@@ -156,7 +156,7 @@ def many_partitions_roll_together(it):
 
 def a_few_records_are_all_there_is(it):
     # https://github.com/AutoMQ/automq/issues/106
-    node = it.start(it.node(**{"log.flush.interval.messages": 1}))
+    node = it.start(it.node(**{"log.flush.interval.messages": 1, "millrace.durability": "page-cache"}))
     it.write(numbers(0, 3))
     node.kill()
     it.start(node)
@@ -186,7 +186,7 @@ def records_are_tiny(it):
 
 def a_test_pushes_its_data_through_a_broker_that_syncs(it):
     # https://github.com/apache/pinot/pull/17856
-    node = it.start(it.node(**{"log.flush.interval.messages": 1}))
+    node = it.start(it.node(**{"log.flush.interval.messages": 1, "millrace.durability": "page-cache"}))
     it.topic(*[[node]] * 2)
     before = node.metric("driver_syncs_total")
     it.write(numbers(0, 45_000), partitions=2)

@@ -102,7 +102,8 @@ def measure_latency(node: Node) -> None:
 
 def main(directory: str) -> None:
     cluster = Cluster(directory, "cost")
-    cluster.settings = {"log.segment.bytes": 32 << 20, f"{SETTING}.lag.ms": 0, "millrace.scrub.bytes.per.second": 0}
+    cluster.settings = {"log.segment.bytes": 32 << 20, f"{SETTING}.lag.ms": 0, "millrace.scrub.bytes.per.second": 0,
+                        "millrace.durability": "page-cache"}
     if sys.argv[2:] == ["replay"]:
         cluster.settings["millrace.memory.bytes"] = 1 << 30
         node = cluster.add(shards=1)

@@ -90,6 +90,9 @@ class History:
             stem = f"{directory}/{base:020}"
             allocate(f"{stem}.log", self.segment_bytes, self.batches(base, WRITTEN_BATCHES if base in replayed else 0))
             modified_ms = self.written_ms - (self.segments - number) * 1000
+            # Retention keeps a segment for a day after its last append.
+            if number < len(expiring_ms):
+                modified_ms = expiring_ms[number]
             os.utime(f"{stem}.log", (modified_ms / 1000,) * 2)
             # The last segment is read when the log opens, and the replayed ones must stay readable.
             if self.is_compressed and base not in replayed and number < self.segments - 1:

@@ -25,7 +25,7 @@ def bench(*words, limit=()):
 
 
 def begin(it):
-    return it.nodes[0] if it.nodes else it.start(it.node())
+    return it.nodes[0] if it.nodes else it.start(it.node(**{"millrace.durability": "page-cache"}))
 
 
 def measure(it, flags, expected_status=0):

@@ -15,7 +15,9 @@ class Stream:
 
     def __init__(self, it, disk, partitions=1, value_bytes=100, wal_bytes=MIB, broker=None, **config):
         self.it, self.disk, self.partitions, self.value_bytes = it, disk, partitions, value_bytes
-        self.node = it.node(**{"millrace.shards": 1, **({"millrace.wal.bytes": wal_bytes} if wal_bytes else {}), **(broker or {})})
+        # Only the topics with flush.messages=1 are synced.
+        self.node = it.node(**{"millrace.shards": 1, "millrace.durability": "page-cache",
+                               **({"millrace.wal.bytes": wal_bytes} if wal_bytes else {}), **(broker or {})})
         self.node.data = f"{disk.path}/data"
         it.start(self.node)
         it.topic(*[[self.node]] * partitions, flush_messages=1, **config)

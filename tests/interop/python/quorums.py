@@ -243,7 +243,8 @@ def all_addresses_change(it):
 
 def a_survivor_is_recovered_and_the_old_majority_returns(it):
     first, second, third = it.grow(3)
-    it.topic([first, second, third])
+    # The survivor takes records before the others return.
+    it.topic([first, second, third], min_insync_replicas=1)
     it.write(numbers(0, 10))
     for node in (second, third):
         node.kill()

@@ -206,7 +206,7 @@ def the_power_goes_while_the_journal_is_made(it):
 def the_broker_syncs_and_a_topic_says_nothing(it):
     # https://github.com/redpanda-data/openmessaging-benchmark/pull/55
     node = it.start(it.node(**{"log.flush.interval.messages": 1, "millrace.wal.bytes": MIB}))
-    it.topic([node], name="unsynced", flush_messages=2 ** 63 - 1)
+    it.topic([node], name="unsynced", flush_messages=2 ** 63 - 1, millrace_durability="page-cache")
     it.topic([node])
     for name, is_synced in ("unsynced", False), ("t", True):
         for value in numbers(0, 10):

@@ -451,7 +451,6 @@ def fewer_replicas_under_load(it):
 
 def a_topic_is_made_by_its_first_record(it):
     # https://github.com/wurstmeister/kafka-docker/issues/630
-    it.settings.update({"default.replication.factor": 3, "min.insync.replicas": 2})
     it.grow(3)
     it.write(numbers(0, 5))
     it.checks.equal("its replicas", len(it.partitions()[0].replicas), 3)

@@ -29,7 +29,6 @@ BLOCKS = {
     for section in PAGE.split("\n## ")[1:]
 }
 PRELUDE = "set -eo pipefail\n"
-REPLICATED = {"default.replication.factor": 3, "min.insync.replicas": 2}
 
 
 class Runbook:
@@ -81,7 +80,6 @@ def with_runbook(steps):
 
 def three_nodes(it, **config):
     """Starts three nodes with a replicated topic of ten records."""
-    it.settings |= REPLICATED
     nodes = it.grow(3)
     it.topic(nodes, min_insync_replicas=2, **config)
     it.write(numbers(0, 10))
@@ -113,6 +111,8 @@ def restart_or_upgrade_the_nodes(it, book):
 
 
 def turn_on_eligible_leader_replicas(it, book):
+    # Without the feature, min.insync.replicas defaults to 1.
+    it.settings["min.insync.replicas"] = 2
     first = three_nodes(it)[0]
 
     def level():
@@ -131,11 +131,10 @@ def grow_from_one_node_to_three(it, book):
     it.topic([first])
     it.write(numbers(0, 10))
     for _ in range(2):
-        it.start(it.node(**book.settings(0)), first)
-    book.run(1, it.nodes[2])
+        it.start(it.node(), first)
+    book.run(0, it.nodes[2])
 
     it.checks.true("the node stops cleanly", first.stop())
-    first.settings |= book.settings(0)
     first.launch(*it.nodes)
     Runbook(it, "restart_or_upgrade_the_nodes").run(0, first)
     return first
@@ -241,7 +240,7 @@ def change_to_tls_between_the_nodes(it, book):
 
 def change_the_scram_password_of_the_nodes(it: Cluster, book: Runbook) -> Node:
     mechanism = "SCRAM-SHA-256"
-    it.settings |= REPLICATED | {
+    it.settings |= {
         "inter.broker.listener.name": "SASL_PLAINTEXT", "sasl.enabled.mechanisms": mechanism,
         "sasl.mechanism.inter.broker.protocol": mechanism}
     first, *others = nodes = [it.node() for _ in range(3)]
@@ -304,7 +303,7 @@ def change_the_scram_password_of_the_nodes(it: Cluster, book: Runbook) -> Node:
 
 
 def free_a_full_disk(it, book):
-    it.settings |= REPLICATED | {"log.retention.check.interval.ms": 200, "log.initial.task.delay.ms": 0}
+    it.settings |= {"log.retention.check.interval.ms": 200, "log.initial.task.delay.ms": 0}
     first, second, third = nodes = [it.node() for _ in range(3)]
     os.mkdir(third.data)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "none", third.data], check=True)

@@ -18,8 +18,9 @@ WAL_BYTES = 1 << 20
 
 
 def begin(it, disk=None, partitions=1, **config):
+    # Under the default contract, a single node would fsync whatever the flush settings are.
     node = it.node(**{"millrace.wal.bytes": WAL_BYTES, "log.retention.check.interval.ms": 100, "log.initial.task.delay.ms": 0,
-                      **it.settings})
+                      "millrace.durability": "page-cache", **it.settings})
     if disk:
         node.data = f"{disk.path}/data"
     it.start(node)

@@ -1,7 +1,7 @@
 # Builds the image from the sources, for the architecture of the container engine:
 #
 #   docker build -t millrace .
-#   docker run -p 9092:9092 -v logs:/data millrace
+#   docker run -p 127.0.0.1:9092:9092 -v logs:/data millrace
 
 FROM docker.io/library/rust:1.100-bookworm AS build
 ARG MILLRACE_PROFILE=release

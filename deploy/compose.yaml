@@ -25,9 +25,9 @@ x-settings: &settings
   KAFKA_LISTENERS: INTERNAL://:9092,HOST://:9094
   KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: INTERNAL:PLAINTEXT,HOST:PLAINTEXT
   KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
-  KAFKA_DEFAULT_REPLICATION_FACTOR: 3
-  KAFKA_MIN_INSYNC_REPLICAS: 2
   MILLRACE_JOIN: node1:9092,node2:9092,node3:9092
+  # The nodes lose power together, so a second copy in the page cache protects nothing.
+  MILLRACE_DURABILITY: group-commit
   # The nodes share the host's CPUs.
   MILLRACE_SHARDS: ${MILLRACE_SHARDS:-1}
 

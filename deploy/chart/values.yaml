@@ -126,9 +126,11 @@ podDisruptionBudget:
   enabled: true
 
 # Whether the pods must (required) or should (preferred) run on different Kubernetes nodes, or none.
-antiAffinity: preferred
-# These two replace the anti-affinity and the default spread over zones.
+# Pods on one machine lose power together. If they may share one, set `millrace.durability: group-commit` in config.
+antiAffinity: required
+# A podAntiAffinity in this value replaces the one above.
 affinity: {}
+# This replaces the default spread over zones.
 topologySpreadConstraints: []
 nodeSelector: {}
 tolerations: []

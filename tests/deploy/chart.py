@@ -142,13 +142,13 @@ def cluster() -> None:
 def scaling() -> None:
     step("from one node to three")
     release = Release("scaling")
-    release.upgrade(replicas=1, rack={"names": list("xyzxy")}, antiAffinity="required")
+    release.upgrade(replicas=1, rack={"names": list("xyzxy")})
     release.wait()
     load = Load(release.host)
     release.upgrade(replicas=3)
     release.wait()
     release.millrace("cluster balance --replicas 3 --execute")
-    release.millrace("config set --broker all min.insync.replicas=2")
+    assert re.search(r"min.insync.replicas\W+2\b", release.millrace("config describe --topic load --all"))
 
     release.millrace("produce greetings", "hello\n")
     assert release.millrace("consume greetings", ordinal=1) == "hello\n"
@@ -206,7 +206,6 @@ def scaling() -> None:
     release.millrace(f"topic create mine {identity('app')}")
 
     step("back to one node")
-    release.millrace("config set --broker all min.insync.replicas=1")
     for node in [2, 1]:
         release.millrace(f"cluster drain {node} --execute")
     assert [json.loads(release.millrace(f"partition list --json --broker {it}")) for it in [1, 2]] == [[], []]

@@ -61,6 +61,9 @@ def check() -> None:
     for name in project.services:
         project.health(name, "--wait=180")
     load = Load("127.0.0.1:19092,127.0.0.1:29092,127.0.0.1:39092")
+    settings = project.millrace("config describe --topic load --all")
+    assert re.search(r"millrace.durability\W+group-commit\b", settings), settings
+    assert re.search(r"min.insync.replicas\W+2\b", settings), settings
 
     step("rolling restart")
     for name in project.services:

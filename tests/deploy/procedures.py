@@ -13,8 +13,8 @@ from load import Load
 
 PAGE = Path("docs/guide/kubernetes.md").read_text()
 SERVICE = "millrace.default.svc.cluster.local"
-# Five pods must fit on a small machine.
-SMALL = "--set resources.requests.cpu=100m,resources.requests.memory=256Mi"
+# Five pods must fit on one small machine.
+SMALL = "--set resources.requests.cpu=100m,resources.requests.memory=256Mi,antiAffinity=preferred"
 INSTALL = f"install millrace --set image.repository=localhost/millrace {SMALL} --wait"
 
 

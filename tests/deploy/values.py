@@ -101,8 +101,26 @@ def check_admin_port() -> None:
     assert "10.0.0.0/8" in chosen and "prometheus" not in chosen
 
 
+def check_separate_hosts() -> None:
+    """The pods need separate machines, also beside another affinity, unless a value says otherwise."""
+
+    def stateful_set(**values: object) -> str:
+        return helm("template", "a", CHART, "--show-only=templates/statefulset.yaml", **values)
+
+    required = re.compile(r"podAntiAffinity:\s+requiredDuringScheduling")
+    node_affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}
+    assert required.search(stateful_set())
+
+    with_node_affinity = stateful_set(affinity=node_affinity)
+    assert required.search(with_node_affinity) and "nodeAffinity" in with_node_affinity
+
+    assert "podAffinityTerm" in stateful_set(antiAffinity="preferred")
+    assert "affinity" not in stateful_set(antiAffinity="none")
+
+
 def check() -> None:
     check_copy()
+    check_separate_hosts()
     check_admin_port()
     version = re.findall(r'(?m)^version = "(.*)"', Path("Cargo.toml").read_text())[0]
     assert f"millrace:{version}}}" in Path("deploy/compose.yaml").read_text()

@@ -52,9 +52,6 @@ org.apache.kafka.common.security.plain.PlainLoginModule required
 {{- define "millrace.settings" }}
 {{- include "millrace.fixedSettings" . }}
 {{- $all := dict }}
-{{- if gt (int .Values.replicas) 1 }}
-  {{- $_ := merge $all (dict "default.replication.factor" 3 "min.insync.replicas" 2) }}
-{{- end }}
 {{- if .Values.sasl.secretName }}
   {{- $_ := set $all "sasl.enabled.mechanisms" "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512" }}
 {{- end }}

@@ -1,6 +1,8 @@
 {{- $name := include "millrace.name" . }}
 {{- $disks := include "millrace.disks" . | splitList "," }}
 {{- $addresses := pick .Values.external "type" "hosts" "domain" "port" "firstNodePort" }}
+{{- /* Pod 0 restarts when it gains or loses its list of other nodes. Further changes of the list restart no pod. */}}
+{{- $isCluster := gt (int .Values.replicas) 1 }}
 {{- $selector := dict "matchLabels" (include "millrace.selector" . | fromYaml) -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -26,7 +28,7 @@ spec:
         {{- include "millrace.selector" . | nindent 8 }}
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        checksum/config: {{ list (include "millrace.settings" .) $addresses .Values.rack | toJson | sha256sum | quote }}
+        checksum/config: {{ list (include "millrace.settings" .) $addresses $isCluster .Values.rack | toJson | sha256sum | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- with include "millrace.serviceAccount" . }}
@@ -36,15 +38,17 @@ spec:
       # The broker reads KAFKA_* and MILLRACE_* variables as settings.
       enableServiceLinks: false
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- range $key, $value := pick .Values "affinity" "imagePullSecrets" "nodeSelector" "priorityClassName" "terminationGracePeriodSeconds" "tolerations" "topologySpreadConstraints" }}
+      {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "terminationGracePeriodSeconds" "tolerations" "topologySpreadConstraints" }}
       {{- if $value }}{{ dict $key $value | toYaml | nindent 6 }}{{ end }}
       {{- end }}
-      {{- if and (not .Values.affinity) (ne .Values.antiAffinity "none") }}
-      {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
-      affinity:
-        podAntiAffinity:
-          {{ .Values.antiAffinity }}DuringSchedulingIgnoredDuringExecution:
-            {{- eq .Values.antiAffinity "required" | ternary $term (dict "weight" 100 "podAffinityTerm" $term) | list | toYaml | nindent 12 }}
+      {{- $affinity := deepCopy (.Values.affinity | default dict) }}
+      {{- if and (not $affinity.podAntiAffinity) (ne .Values.antiAffinity "none") }}
+        {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+        {{- $rule := eq .Values.antiAffinity "required" | ternary $term (dict "weight" 100 "podAffinityTerm" $term) }}
+        {{- $_ := set $affinity "podAntiAffinity" (dict (print .Values.antiAffinity "DuringSchedulingIgnoredDuringExecution") (list $rule)) }}
+      {{- end }}
+      {{- with $affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- if not .Values.topologySpreadConstraints }}
       topologySpreadConstraints:

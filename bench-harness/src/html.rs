@@ -20,7 +20,7 @@ use std::fmt::Write as _;
 use crate::chart::{Axis, Chart, Scale, Series};
 use crate::figures::Figures;
 use crate::run::result::{Latency, Percentiles, RunResult, Second, State, Verdict};
-use crate::run::text::plan_line;
+use crate::run::text::run_line;
 use crate::units::{bytes, short, time};
 use crate::versus::cpu_s_per_gb;
 
@@ -59,7 +59,7 @@ pub fn page(runs: &[RunResult]) -> String {
         [run] => run.target.clone(),
         _ => format!("{} runs", runs.len()),
     };
-    let lead = runs.first().map_or_default(|run| plan_line(&run.plan));
+    let lead = runs.first().map_or_default(run_line);
     Page { title, lead, ..Page::default() }.html(runs)
 }
 
@@ -83,8 +83,7 @@ impl Page {
             if runs.len() > 1 {
                 // Writing to a string does not fail.
                 let _written = write!(out, "<h2>{}</h2>", escape(&run.target));
-                let _written =
-                    write!(out, "<p class=\"soft\">{}</p>", escape(&plan_line(&run.plan)));
+                let _written = write!(out, "<p class=\"soft\">{}</p>", escape(&run_line(run)));
                 out.push_str(&verdicts(run));
             }
             out.push_str(&section(run));

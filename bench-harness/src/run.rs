@@ -11,6 +11,7 @@ pub mod bottleneck;
 pub mod broker;
 mod collector;
 mod consumer;
+pub mod contract;
 #[cfg(feature = "foreign")]
 mod foreign;
 mod gauge;
@@ -137,7 +138,9 @@ fn run_once(
     let mut broker = Broker::connect(&target.bootstrap, &target.security)?;
     let shared = prepare(target, plan, started.run(), &mut broker, stop).map(Arc::new);
     let mut addresses = vec![target.bootstrap.clone()];
+    let mut contract = None;
     let outcome = shared.and_then(|shared| {
+        contract = contract::establish(&mut broker, &shared.topics.names, shared.is_own_topic);
         let outcome = if plan.has_stock_clients() {
             stock::run_load(target, &shared, stop, on_second)
         } else {
@@ -161,7 +164,7 @@ fn run_once(
 
     let (result, integrity) = outcome?;
     let topic = &names[0];
-    let mut result = started.evaluate(result, target, integrity, stop);
+    let mut result = started.evaluate(RunResult { contract, ..result }, target, integrity, stop);
     if result.plan.replicas != plan.replicas || result.plan.topic_configs != plan.topic_configs {
         let explanation =
             format!("{topic} existed before this run, and kept its replicas and settings");

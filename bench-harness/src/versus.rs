@@ -277,9 +277,34 @@ impl Comparison {
             ))
         }));
 
+        verdicts.extend(self.contract_verdict().map(|verdict| ("contract", verdict)));
         verdicts.push(("noise", self.noise_verdict()));
         verdicts.sort_by_key(|(_, verdict)| verdict.state);
         verdicts
+    }
+
+    /// Names the durability contracts of the targets that describe theirs, and whether they differ.
+    fn contract_verdict(&self) -> Option<Verdict> {
+        let contracts: Vec<_> = self
+            .sides
+            .iter()
+            .filter_map(|side| Some((side.name.as_str(), side.runs.first()?.contract.as_ref()?)))
+            .collect();
+        let &(_, first) = contracts.first()?;
+
+        let check = "contract".to_owned();
+        if contracts.iter().all(|(_, contract)| *contract == first) {
+            let names: Vec<_> = contracts.iter().map(|(name, _)| *name).collect();
+            let explanation = format!("{first} on {}", names.join(", "));
+            return Some(Verdict { check, state: State::Passed, explanation });
+        }
+
+        // The user may have chosen different contracts, so this fails no check.
+        let listed: Vec<_> =
+            contracts.iter().map(|(name, contract)| format!("{name} has {contract}")).collect();
+        let explanation =
+            format!("the targets differ in what they guarantee: {}", listed.join(", "));
+        Some(Verdict { check, state: State::Unchecked, explanation })
     }
 
     /// Checks how much repeated runs of the same target differ.

@@ -10,6 +10,9 @@
 //!                   < a topic's own overrides                        (topic configurations)
 //! ```
 //!
+//! The defaults for topics have one value for the cluster, which all nodes' layers decide together
+//! (`shared_defaults.rs`).
+//!
 //! An unknown name is a warning in a file and an error in a flag. An invalid value is always an
 //! error. [`View`] resolves one name over all layers, [`BrokerConfig`] and [`TopicConfig`] are the
 //! typed results, and [`describe`] builds the results of DescribeConfigs. Code names a setting
@@ -39,6 +42,7 @@ pub mod resources;
 mod runtime;
 pub mod sasl;
 pub mod security;
+pub(crate) mod shared_defaults;
 pub mod tables;
 pub mod tier;
 pub mod tls;

@@ -494,13 +494,7 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
         tables: TABLES,
         statics: loaded.statics.clone(),
         topics: TopicPolicy {
-            partitions_default: view.int(setting!("num.partitions")),
-            replication_factor_default: i16::try_from(
-                view.number(setting!("default.replication.factor")),
-            )
-            .unwrap_or(i16::MAX),
             auto_create_topics: view.flag(setting!("auto.create.topics.enable")),
-            delete_topics: view.flag(setting!("delete.topic.enable")),
         },
         limits: ClientLimits {
             request_bytes_max: count(setting!("socket.request.max.bytes")),

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use millrace_authorizer::AuthorizerConfig;
 use millrace_io::{ShardId, WallMs};
+use millrace_replication::Image;
 use millrace_replication::config_key::ConfigTables;
 use millrace_replication::image::{Endpoint, FeatureRange};
 
@@ -19,6 +20,7 @@ use crate::config::{
     ConfigError, ControllerQuorum, ControllerRole, DelegationConfig, ListenerSecurity, Membership,
     PeerConfig, ReplicationConfig,
 };
+use crate::config::{shared_defaults, topic_config};
 use crate::memory::Memory;
 use crate::metrics::counters::Counters;
 use crate::shared::{ReplicationUse, Restrictions};
@@ -141,7 +143,7 @@ pub struct Setup {
     pub tables: ConfigTables,
     /// The static settings, which dynamic settings override.
     pub statics: crate::config::Statics,
-    /// How topics are created and deleted.
+    /// How topics are created.
     pub topics: TopicPolicy,
     /// The limits on requests and connections.
     pub limits: ClientLimits,
@@ -167,17 +169,11 @@ pub struct SecurityConfig {
     pub kernel_tls_bytes: Option<u32>,
 }
 
-/// How topics are created and deleted.
+/// How topics are created.
 #[derive(Clone, Debug)]
 pub struct TopicPolicy {
-    /// `num.partitions`.
-    pub partitions_default: i32,
-    /// `default.replication.factor`.
-    pub replication_factor_default: i16,
     /// `auto.create.topics.enable`.
     pub auto_create_topics: bool,
-    /// `delete.topic.enable`.
-    pub delete_topics: bool,
 }
 
 /// The limits on requests and connections.
@@ -301,13 +297,14 @@ impl Setup {
 
     /// Returns the features that show the controller that this broker can mirror, and whether it
     /// has an object store.
-    pub(crate) fn own_features(&self) -> impl Iterator<Item = FeatureRange> + use<> {
+    pub(crate) fn own_features(&self, image: &Image) -> impl Iterator<Item = FeatureRange> + use<> {
         use millrace_replication::controller::{mirror, tier};
         let of_store = self
             .tier
             .as_ref()
             .map(|_| [tier::feature(), tier::provisional_feature(), tier::compression_feature()]);
-        [mirror::feature()].into_iter().chain(of_store.into_iter().flatten())
+        let declarations = shared_defaults::declarations(&topic_config::view(self, image));
+        [mirror::feature()].into_iter().chain(of_store.into_iter().flatten()).chain(declarations)
     }
 
     /// Whether the node has the broker role. A controller-only node does not.

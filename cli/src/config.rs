@@ -328,6 +328,19 @@ pub(crate) fn min_isrs(
     Ok(topics.filter_map(|(name, entries)| Some((name, min_isr(&entries)?))).collect())
 }
 
+/// Like [`min_isrs`], but without the built-in default, which follows a topic's number of replicas.
+pub(crate) fn configured_min_isrs(
+    cluster: &mut Cluster,
+    metadata: &MetadataResponse,
+) -> Result<BTreeMap<String, usize>, CliError> {
+    let topics = of_topics(cluster, metadata, Some(&[MIN_ISR]))?.into_iter();
+    let configured = topics.filter_map(|(name, mut entries)| {
+        entries.retain(|entry| entry.config_source != SOURCE_DEFAULT);
+        Some((name, min_isr(&entries)?))
+    });
+    Ok(configured.collect())
+}
+
 /// Changes some settings of a resource and resets others to their defaults.
 pub(crate) fn change(
     cluster: &mut Cluster,

@@ -21,6 +21,10 @@ const SETTINGS: [(&str, &str); 7] = [
     ("transaction.state.log.num.partitions", "1"),
 ];
 
+/// Temporary data gains nothing from an fsync. The variable below overrides this too.
+const CONTRACT: (&str, &str) = ("millrace.durability", "page-cache");
+const CONTRACT_VARIABLE: &str = "KAFKA_MILLRACE_DURABILITY";
+
 /// Run a broker for development, with temporary data and no delay for new groups.
 #[derive(Debug, Parser)]
 #[command(name = NAME, after_help = examples![
@@ -80,7 +84,10 @@ impl DevBroker {
     /// Returns the equivalent options of `millrace serve`.
     pub fn flags(&self) -> Serve {
         let Dev { listen, advertise, admin, shards, set } = &self.options;
-        let defaults = SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let contract = std::env::var_os(CONTRACT_VARIABLE).is_none().then_some(CONTRACT);
+        let defaults = SETTINGS.into_iter().chain(contract);
+        let defaults = defaults.map(|(name, value)| (name.to_owned(), value.to_owned()));
+
         Serve {
             config: None,
             data_dir: Some(self.directory.path().display().to_string()),
@@ -90,7 +97,7 @@ impl DevBroker {
             admin: admin.clone(),
             shards: Some(shards.clone()),
             io_backend: None,
-            set: [&defaults[..], set].concat(),
+            set: defaults.chain(set.iter().cloned()).collect(),
             check_config: false,
         }
     }

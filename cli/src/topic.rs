@@ -310,13 +310,20 @@ impl List {
 pub(crate) fn warn_of_single_replica(cluster: &Cluster, name: &str) {
     let nodes: BTreeSet<_> = cluster.brokers().keys().copied().map(node_of).collect();
     let factor = nodes.len().min(RECOMMENDED_REPLICAS);
-    if factor > 1 {
-        output::warn(&format!(
-            "topic {name} was created with one replica, so it does not survive the loss of a node; \
-             run `millrace topic alter {name} --replication-factor {factor} --execute`, and set \
-             default.replication.factor={factor} on the brokers"
-        ));
+    if factor <= 1 {
+        return;
     }
+
+    // With two nodes, a setting would also keep later topics from getting a third replica.
+    let remedy = if factor < RECOMMENDED_REPLICAS {
+        "add a third node"
+    } else {
+        "check default.replication.factor on the brokers"
+    };
+    output::warn(&format!(
+        "topic {name} was created with one replica, so it does not survive the loss of a node; run \
+         `millrace topic alter {name} --replication-factor {factor} --execute`, and {remedy}"
+    ));
 }
 
 /// Returns the largest number of replicas among a topic's partitions.

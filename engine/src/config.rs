@@ -82,6 +82,9 @@ pub struct LogConfig {
     pub flush_ms: u64,
     /// The configured durability contract. `flush.messages` and `flush.ms` may make it stricter.
     pub durability: Durability,
+    /// Whether the owner has `acks=all` appends synced while no other replica is in sync, as the
+    /// contract `auto` requires. The log then has the page-cache contract. See [`crate::Commit`].
+    pub syncs_only_copy: bool,
     /// Whether blocks are preallocated after the end of the active segment. Unlike Kafka's
     /// `preallocate`, this does not grow the file, so the file's length always bounds the data.
     pub preallocate: bool,
@@ -151,6 +154,7 @@ impl Default for LogConfig {
             flush_messages: u64::MAX,
             flush_ms: u64::MAX,
             durability: Durability::PageCache,
+            syncs_only_copy: false,
             preallocate: true,
             reserve_bytes: 0,
             writeback_bytes: 8 << 20,

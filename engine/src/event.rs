@@ -71,6 +71,10 @@ pub enum LogEvent {
     },
     /// The write-ahead log must never replay what this log has written so far.
     Void,
+    /// [`Log::wants_wal`] has become true, because the log keeps getting appends that need a sync.
+    WalWanted,
+    /// [`Log::stored_start_offset`] may have moved.
+    StartStored,
     /// [`Log::committed_offset`] moved.
     CommittedAdvanced,
     /// [`Log::log_start_offset`] moved.
@@ -153,6 +157,8 @@ pub enum DeletionCause {
     RetentionDisk,
     /// The files of the records were removed from every replica.
     FilesRemoved,
+    /// A snapshot of the metadata log replaces the records.
+    Snapshot,
 }
 
 /// Why a batch was not appended.

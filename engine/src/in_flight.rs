@@ -25,7 +25,7 @@ pub(crate) enum Pending {
         offset: Offset,
     },
     StartMarked {
-        base: Offset,
+        offset: Offset,
     },
     ShorteningMarker,
     SegmentOpened {

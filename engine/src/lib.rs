@@ -51,7 +51,7 @@ pub use disk_budget::{
 pub use event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 pub use ids::{LeaderEpoch, Offset, ProducerId};
 pub use leader_epoch::{EpochChange, EpochEnd, EpochEntry, LeaderEpochs};
-pub use log::append::queue::AppendOutcome;
+pub use log::append::queue::{AppendOutcome, Commit};
 pub use log::extents::SegmentAge;
 pub use log::idle::{OpenPurpose, Shedding};
 pub use log::read::request::{
@@ -74,6 +74,7 @@ pub use producer_state::{
     TxnOutcome,
 };
 pub use record::{Header, Headers, Record, RecordError, RecordIter};
+pub use segment::age::SegmentTimes;
 pub use validate::{
     CompressionPolicy, Keys, Origin, ProduceError, ProducerRules, Rejection, RejectionReason,
     Strictness, TimestampPlan, ValidatedBatch, ValidationRules, validate,

@@ -123,6 +123,8 @@ pub struct Log {
     compacted: CompactionOffsets,
     /// The producer state as of `log_end`, including unwritten batches.
     producers: ProducerState,
+    /// The log end offset when idle producers were last expired.
+    expiry_checked_end: Offset,
     aborted: AbortedTxns,
     epochs: StoredEpochs,
     /// Whether [`Log::begin_epoch`] started the current epoch, which is then kept without records.
@@ -217,6 +219,7 @@ impl Log {
             compaction: None,
             compacted: CompactionOffsets::NONE,
             producers: ProducerState::default(),
+            expiry_checked_end: Offset(0),
             aborted: AbortedTxns::none(),
             epochs: StoredEpochs::default(),
             is_elected: false,
@@ -251,6 +254,9 @@ impl Log {
             self.move_log_start(self.local_start_offset(), DeletionCause::TierRemoved);
         }
 
+        if !config.syncs_only_copy {
+            self.cover.forget_demand_count();
+        }
         self.appender.on_config(&config);
         self.spec.config = config;
         // A log that stops using the write-ahead log must sync the writes that it has there.

@@ -27,8 +27,6 @@ mod changes;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use millrace_io::WallMs;
-
 use self::changes::Changes;
 use crate::batch::BatchHeader;
 use crate::ids::{Offset, ProducerId};
@@ -514,13 +512,13 @@ impl ProducerState {
 
     /// Removes idle producers and returns their number.
     ///
-    /// `expiration_ms` is `producer.id.expiration.ms`, measured from the timestamp of the last
-    /// batch. A producer with an open transaction never expires.
-    pub fn expire(&mut self, now: WallMs, expiration_ms: i64) -> usize {
+    /// `is_active` receives the timestamp and the offset of a producer's last batch. A producer with an
+    /// open transaction never expires.
+    pub fn expire(&mut self, is_active: impl Fn(i64, Offset) -> bool) -> usize {
         let before = self.producers.len();
         self.producers.retain(|id, entry| {
             let is_kept = entry.txn_first_offset.is_some()
-                || now.0.saturating_sub(entry.last_timestamp) < expiration_ms;
+                || is_active(entry.last_timestamp, entry.last_seen);
             if !is_kept {
                 self.changes.add(*id);
             }

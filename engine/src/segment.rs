@@ -11,6 +11,7 @@
 //! Files and indexes are opened lazily, so an unused segment costs only its struct. File names
 //! follow Kafka's `LogFileUtils`.
 
+pub(crate) mod age;
 pub(crate) mod list;
 mod reservation;
 mod working;
@@ -24,6 +25,7 @@ use crate::builder::NO_TIMESTAMP;
 use crate::index::lookup::FoundEntries;
 use crate::index::search::{Entry, Query};
 use crate::index::{OffsetEntry, OffsetIndex, TimeEntry, TimeIndex};
+use crate::segment::age::SegmentTimes;
 use crate::segment::working::WorkingState;
 
 pub(crate) use working::LazyFile;
@@ -81,7 +83,7 @@ pub const SWAP_SUFFIX: &str = ".swap";
 pub const LOST_SUFFIX: &str = ".lost";
 /// The suffix of an empty file with which the operator gives up the records that a segment lacks.
 pub const SKIP_SUFFIX: &str = ".skip";
-/// The suffix of an empty file that marks the segment in which a tiered log starts.
+/// The suffix of an empty file before whose offset the log does not start.
 pub(crate) const START_SUFFIX: &str = ".start";
 
 /// The files a segment may have.
@@ -266,11 +268,9 @@ impl Segment {
         u32::try_from((offset.0 - self.base_offset.0).max(0)).unwrap_or(u32::MAX)
     }
 
-    /// Returns the largest timestamp if it is known and at most `latest_ms`, and otherwise the
-    /// modification time.
-    pub(crate) fn newest_ms(&self, latest_ms: i64) -> i64 {
-        let largest = self.max_timestamp().map(|max| max.timestamp);
-        largest.filter(|ms| (0..=latest_ms).contains(ms)).unwrap_or(self.touched_ms)
+    /// Returns the times from which the age follows. An unknown timestamp counts as none.
+    pub(crate) fn times(&self) -> SegmentTimes {
+        SegmentTimes { max_timestamp: self.max_timestamp.timestamp, written_ms: self.touched_ms }
     }
 
     /// True if both indexes are in memory.

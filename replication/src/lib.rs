@@ -13,6 +13,7 @@
 pub mod config_key;
 pub mod control;
 pub mod controller;
+pub mod defaults;
 pub mod image;
 pub mod isr;
 pub mod loss;

@@ -29,9 +29,10 @@ pub enum Availability {
     Open,
     /// It is used only if a partition would otherwise lack a replica or a rack.
     NearlyFull,
-    /// The node is fenced. It can only be a follower of a new partition, which has nothing to copy.
+    /// The node is fenced or shutting down. It can only be a follower of a new partition, which has
+    /// nothing to copy.
     Down,
-    /// It is drained, cordoned or shutting down.
+    /// It is drained or cordoned.
     Closed,
 }
 
@@ -94,12 +95,9 @@ pub fn nodes(image: &Image, full: &FullDirs) -> Vec<Node> {
     let drained = drained_nodes(image);
     let node = |broker: &BrokerRegistration| {
         let best_disk = disks(image, broker, full).map(|disk| disk.availability).min();
-        let availability = if broker.in_controlled_shutdown
-            || broker.is_cordoned()
-            || drained.contains(&broker.id)
-        {
+        let availability = if broker.is_cordoned() || drained.contains(&broker.id) {
             Availability::Closed
-        } else if broker.fenced {
+        } else if !broker.is_live() {
             Availability::Down
         } else {
             best_disk.unwrap_or(Availability::Open)

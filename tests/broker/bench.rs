@@ -364,6 +364,28 @@ fn a_run_on_an_existing_topic_does_not_report_settings_that_it_could_not_apply()
     assert!(report.contains("kept its replicas and settings"), "{report}");
 }
 
+#[test]
+fn a_started_broker_has_kafkas_contract_unless_a_setting_chooses_another() {
+    let dir = tempfile::tempdir().unwrap();
+    // A named topic keeps the contract of its broker.
+    let topic = Some("t".to_owned());
+    let plan = Plan { topic, warmup_s: 0.0, records_max: Some(10), ..Plan::default() };
+    let side = |name: &str, set: &[&str]| {
+        let server = Server::start(&broker(set), &placement(dir.path())).unwrap();
+        let runs = vec![load(&server, &plan, |_| {})];
+        Side { name: name.to_owned(), runs, acks: None, lacks: None }
+    };
+
+    let sides = vec![side("usual", &[]), side("synced", &["millrace.durability=auto"])];
+    let report = text::report(&sides[0].runs[0]);
+    assert!(report.contains("contract page-cache with 1 replica"), "{report}");
+
+    let load = Load { name: "both".to_owned(), description: String::new(), plan };
+    let page = versus_page(&[Comparison { load, sides, raw_cpu_s_per_gb: None }]);
+    assert!(page.contains("differ in what they guarantee"), "{page}");
+    assert!(page.contains("synced has auto with 1 replica"), "{page}");
+}
+
 fn event_kinds(result: &RunResult) -> Vec<EventKind> {
     result.events.iter().map(|event| event.kind).collect()
 }

@@ -8,6 +8,7 @@
 
 mod conformance;
 mod coordinators;
+mod defaults;
 mod divergence;
 mod flow;
 mod hosts;

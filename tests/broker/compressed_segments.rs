@@ -212,6 +212,11 @@ fn only_a_large_segment_closes_after_six_hours_and_the_described_limits_apply() 
         }
     }
 
+    // After a restart, the first timestamp stands for the time of the first append.
+    assert!(broker.stop());
+    let broker = Broker::start(dir.path(), &with_settings(&[], &SETTINGS[..2]));
+    let mut connection = broker.connect();
+
     wait_until("the large segment is compressed", || !files(dir.path(), ".zstd.log").is_empty());
     let quiet = file_names(&dir.path().join("quiet-0"));
     assert_eq!(quiet.iter().filter(|name| name.contains(".log")).count(), 1);

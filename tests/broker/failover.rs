@@ -68,7 +68,7 @@ fn check_seed(seed: u64) {
 
 #[test]
 fn the_route_and_the_page_have_the_verdict_of_doctor() {
-    let fault = Fault::Setting { node: 1, line: "message.max.bytes=5000000" };
+    let fault = Fault::Setting { node: 1, line: "offset.metadata.max.bytes=5000" };
     let Some(site) = Site::start(&[fault]) else { return };
     let admin = site.cluster.nodes[0].admin();
     let await_text = |path: &str, texts: &[&str]| {
@@ -76,9 +76,11 @@ fn the_route_and_the_page_have_the_verdict_of_doctor() {
         wait_for_value(path, || admin_get(&admin, path), has_all);
     };
 
-    wait_until("doctor names the setting", || site.doctor().text.contains("message.max.bytes: '"));
+    wait_until("doctor names the setting", || {
+        site.doctor().text.contains("offset.metadata.max.bytes: '")
+    });
     await_text("/failover", &["HTTP/1.1 503", "no (settings-differ)"]);
-    await_text("/cluster", &[r#""survives_node_loss":false"#, "message.max.bytes"]);
+    await_text("/cluster", &[r#""survives_node_loss":false"#, "offset.metadata.max.bytes"]);
     await_text(
         "/failover?ignore=settings-differ",
         &["HTTP/1.1 200", "node: yes (only `millrace doctor`"],

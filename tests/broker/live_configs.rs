@@ -430,7 +430,7 @@ fn max_decompressed_message_bytes(case: &mut Case<'_>) {
     assert_eq!(case.produce(large()).error_code, INVALID_RECORD);
 }
 
-/// Lowers the limit for future timestamps from one hour to one second.
+/// Limits future timestamps to one second.
 fn timestamp_after_max(case: &mut Case<'_>) {
     let ahead = || single_record(now_ms() + 1_800_000, None, Some(b"v"));
     assert_eq!(case.produce(ahead()).error_code, 0);
@@ -491,14 +491,15 @@ fn segment_bytes(case: &mut Case<'_>) {
 }
 
 /// The batches are a tenth of `segment.ms` apart. The change adds jitter, which rolls earlier.
+/// They are large, because timestamps roll few small segments.
 fn segment_jitter(case: &mut Case<'_>) {
-    case.fill(300, 50_000_000, 10);
+    case.fill(200, 50_000_000, 300_000);
     let before = case.segments();
 
     case.change();
-    case.fill(300, 50_000_000, 10);
+    case.fill(200, 50_000_000, 300_000);
     let after = case.segments() - before;
-    assert!(after > before + 5, "{after} segments where there were {before} without");
+    assert!(after > before + 3, "{after} segments where there were {before} without");
 }
 
 /// Lowers `segment.ms` to one second, with batches that are ten seconds apart.
@@ -519,6 +520,8 @@ fn start(dir: &Path) -> Broker {
         "producer.id.expiration.check.interval.ms=100",
         "log.retention.ms=-1",
         "log.cleaner.backoff.ms=20",
+        // The default would fsync before the settings that ask for it.
+        "millrace.durability=page-cache",
     ];
     Broker::start(dir, &with_settings(&["--shards", "2"], &settings))
 }

@@ -71,13 +71,15 @@ fn on_each_filesystem_and_driver(test: fn(&Volume, &str)) {
 #[test]
 fn fsynced_records_survive_a_new_boot_on_each_driver() {
     // Each topic is named after its durability contract.
-    const TOPICS: [&str; 3] = ["page-cache", "every-batch", "group-commit"];
+    const TOPICS: [&str; 4] = ["page-cache", "every-batch", "group-commit", "auto"];
 
     on_each_filesystem_and_driver(|volume, backend| {
         let dir = volume.path().join("data");
         let mut broker = start(&dir, backend, 5000);
         for topic in TOPICS {
-            broker.connect().create_topic(topic, 1, &[("millrace.durability", topic)]);
+            // The default needs no setting.
+            let contract = [("millrace.durability", topic)];
+            broker.connect().create_topic(topic, 1, if topic == "auto" { &[] } else { &contract });
         }
 
         let mut ends = [0; TOPICS.len()];
@@ -105,7 +107,7 @@ fn volume_reattached_on_the_same_boot_serves_no_hole_on_each_driver() {
     on_each_filesystem_and_driver(|volume, backend| {
         let dir = volume.path().join("data");
         let broker = start(&dir, backend, 100);
-        broker.connect().create_topic("cached", 1, &[]);
+        broker.connect().create_topic("cached", 1, &[("millrace.durability", "page-cache")]);
         let durable_end = append_round(&broker, "cached", 0);
         volume.sync();
         let end = append_round(&broker, "cached", durable_end);

@@ -44,7 +44,8 @@ fn clients_connect_to_the_owning_shard_and_no_request_crosses_shards() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path());
     let mut first = broker.connect();
-    first.create_topic("t", PARTITIONS, &[]);
+    // The shards would exchange messages about their shared write-ahead log.
+    first.create_topic("t", PARTITIONS, &[("millrace.durability", "page-cache")]);
 
     let mut shards = brokers(&mut first);
     assert_eq!(shards.keys().copied().collect::<Vec<_>>(), [1, 10_001, 20_001]);

@@ -32,7 +32,7 @@ fn producers_are_slowed_down_before_the_kernel_throttles(filesystem: Filesystem)
     let Some(volume) = volume_with_dirty_limit(filesystem) else { return };
     let broker = Broker::start(&volume.path().join("data"), &["--shards", "2"]);
     let mut connection = broker.connect();
-    connection.create_topic("t", PARTITIONS, &[]);
+    connection.create_topic("t", PARTITIONS, &[("millrace.durability", "page-cache")]);
     volume.set_speed(SLOW);
 
     let written_before = volume.counters().written_bytes;

@@ -35,7 +35,7 @@ MUTANTS = [
            test=("broker", "a_shorter_producer_id_expiration")),
     Mutant("controller-defaults", "auto-created topics ignore the broker's num.partitions",
            "broker/src/shard/api/handlers/admin.rs",
-           'is_set("num.partitions")', 'is_set("num.partitions") && !@',
+           'view.is_set(key)', 'view.is_set(key) && !@',
            test=("broker", "brokers_beside_a_separate_controller")),
     Mutant("group-version", "group.version=0 leaves the consumer protocol on",
            "broker/src/shard/api/handlers/group_members.rs",

@@ -302,7 +302,7 @@ impl Partition {
         let has_lookups = self.advance_lookups(env, control, log, ops);
 
         // Once a damaged segment has left the disk, its records are read from the tier.
-        let damaged = damaged_end(env, log).filter(|end| {
+        let damaged = damaged_end(log).filter(|end| {
             self.assignment.prefix.tier.is_some() && Some(*end) <= self.common_end(log)
         });
         // `None` is less than any offset, so `max` ignores a missing end and `min` requires both.
@@ -534,6 +534,6 @@ impl Partition {
 }
 
 /// Returns the end of the last local segment that has corrupt or missing data.
-fn damaged_end(env: &Env, log: &Log) -> Option<Offset> {
-    log.quarantined_segments().last().map(|base| log.backlog(env.now, base).segment_end)
+fn damaged_end(log: &Log) -> Option<Offset> {
+    log.quarantined_segments().last().map(|base| log.backlog(base).segment_end)
 }

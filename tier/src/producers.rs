@@ -92,7 +92,8 @@ impl Producers {
     /// Removes idle producers. A partial snapshot keeps them, or their earlier state would return.
     pub(crate) fn expire(&mut self, now: WallMs, expiration_ms: u64) {
         if self.depth == 0 {
-            self.state.expire(now, i64::try_from(expiration_ms).unwrap_or(i64::MAX));
+            let oldest_ms = now.0.saturating_sub_unsigned(expiration_ms);
+            self.state.expire(|timestamp, _| timestamp > oldest_ms);
         }
     }
 

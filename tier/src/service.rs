@@ -347,6 +347,13 @@ impl Tier {
         self.env.is_expiry_paused = is_paused;
     }
 
+    /// Replaces [`Settings::backup_retention_ms`], on which the brokers agree while they run.
+    pub fn set_backup_retention(&mut self, retention_ms: u64) {
+        if self.env.settings.backup_retention_ms != retention_ms {
+            Arc::make_mut(&mut self.env.settings).backup_retention_ms = retention_ms;
+        }
+    }
+
     /// Runs the periodic check, at [`Settings::check_interval_ms`].
     pub fn check(&mut self, now: Now, view: ClusterView<'_>, is_disk_full: bool) {
         self.env.now = now;
@@ -532,7 +539,7 @@ impl Tier {
         }
 
         let uploaded = manifest.end.min(log.log_end_offset()).max(log.local_start_offset());
-        let backlog = log.backlog(self.env.now, uploaded);
+        let backlog = log.backlog(uploaded);
         // The whole log is the store plus the backlog. What the disk lacks of that is offloaded.
         let total = stored + backlog.segment_bytes + backlog.later_bytes;
         Some(TieredSize { stored, offloaded: total.saturating_sub(log.size_bytes()) })

@@ -147,6 +147,9 @@ impl Drop for ServerProcess {
 }
 
 /// Returns the command that runs a Millrace broker with its data in `dir`.
+///
+/// The broker gets Kafka's durability contract, so that the figures of all brokers and builds are
+/// comparable. A later `--set` overrides it.
 pub fn millrace_command(
     program: &Path,
     listen: SocketAddr,
@@ -156,6 +159,7 @@ pub fn millrace_command(
     let mut command = Command::new(program);
     command.args(["serve", "--listen", &listen.to_string(), "--admin", &admin.to_string()]);
     command.arg("--data-dir").arg(dir.data());
+    command.args(["--set", "millrace.durability=page-cache"]);
     command
 }
 

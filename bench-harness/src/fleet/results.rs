@@ -242,6 +242,7 @@ impl Fleet {
                 .iter()
                 .map(|path| format!("The lines are from {}.", path.display())),
         );
+        lines.push(settings::describe_contract(&self.method.set));
         lines.extend(self.method.set.iter().map(|setting| settings::describe(setting)));
         lines.extend(
             self.brokers.iter().map(|(product, text)| format!("{} {text}.", product.name())),

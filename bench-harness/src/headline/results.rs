@@ -173,7 +173,7 @@ impl Headline {
     pub(super) fn conditions(&self) -> Vec<String> {
         let Method { quotas, rate, duration_s, hosts, set, machine } = &self.method;
         let mut lines = vec![
-            "Records of 1,000 B are produced and consumed, without fsync. Figures cover all nodes, \
+            "Records of 1,000 B are produced and consumed. Figures cover all nodes, \
              except for JIT compilation. A JVM's heap size is a setting."
                 .to_owned(),
             format!(
@@ -190,6 +190,7 @@ impl Headline {
             lines.push(format!("Generator: {machine}. Broker hosts: {hosts}."));
             lines.extend(machines.iter().map(|machine| format!("Broker host: {machine}.")));
         }
+        lines.push(settings::describe_contract(set));
         lines.extend(set.iter().map(|setting| settings::describe(setting)));
         lines
     }

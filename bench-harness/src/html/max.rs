@@ -6,7 +6,7 @@ use crate::chart::{Axis, Chart, Scale, Series};
 use crate::plot::marked;
 use crate::run::max::{Maximum, RateTrial};
 use crate::run::result::Latency;
-use crate::run::text::{maximum_line, plan_line, tried_figures};
+use crate::run::text::{maximum_line, run_line, tried_figures};
 use crate::units::short;
 
 /// Returns the HTML report of a search.
@@ -15,7 +15,7 @@ pub fn max_page(maximum: &Maximum) -> String {
 
     let page = Page {
         title: format!("{}: {}", reported.target, maximum_line(maximum)),
-        lead: plan_line(&reported.plan),
+        lead: run_line(reported),
         tables: vec![tried_figures(maximum)],
         charts: vec![against_throughput(maximum)],
     };

@@ -332,6 +332,7 @@ impl Collector {
             started_s: 0,
             host: Host::default(),
             plan: plan.clone(),
+            contract: None,
             is_interrupted: false,
             steady_s,
             totals: self.totals,

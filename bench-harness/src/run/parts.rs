@@ -216,6 +216,7 @@ fn merge(merged: &mut RunResult, parts: &[RunResult]) -> Integrity {
     let highest = |figure: fn(&RunResult) -> f64| parts.iter().map(figure).fold(0.0, f64::max);
     merged.generator_busy = highest(|part| part.generator_busy);
     merged.generator_waited = highest(|part| part.generator_waited);
+    merged.contract = parts.iter().find_map(|part| part.contract.clone());
 
     let mut integrity = Integrity::default();
     for part in parts {

@@ -9,6 +9,7 @@ use millrace_load::plan::fault::{Event, EventKind};
 use serde::{Deserialize, Serialize};
 
 use super::bottleneck::Bottleneck;
+use super::contract::Contract;
 use super::host::Host;
 use super::recorder::{Bucket, Counts};
 use super::watch::ResourceUse;
@@ -28,6 +29,9 @@ pub struct RunResult {
     pub host: Host,
     /// The parameters of the run.
     pub plan: Plan,
+    /// What an acknowledgement has promised, if the broker describes that.
+    #[serde(default)]
+    pub contract: Option<Contract>,
     /// Whether the run was stopped early.
     pub is_interrupted: bool,
     /// The measured time, excluding the warm-up.

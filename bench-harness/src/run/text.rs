@@ -89,6 +89,15 @@ pub fn plan_line(plan: &Plan) -> String {
     )
 }
 
+/// Describes a run's plan and its durability contract in one line.
+pub fn run_line(result: &RunResult) -> String {
+    let plan = plan_line(&result.plan);
+    match &result.contract {
+        Some(contract) => format!("{plan}; contract {contract}"),
+        None => plan,
+    }
+}
+
 /// Returns the full report.
 pub fn report(result: &RunResult) -> String {
     let mut out = String::new();
@@ -109,7 +118,7 @@ pub fn report(result: &RunResult) -> String {
         return out + "The run ended during its warm-up, so nothing was measured.\n";
     }
 
-    let _written = writeln!(out, "\n{}: {}", result.target, plan_line(&result.plan));
+    let _written = writeln!(out, "\n{}: {}", result.target, run_line(result));
     for (name, latency) in [
         ("publish", &result.publish),
         ("end-to-end", &result.end_to_end),
@@ -271,12 +280,14 @@ pub fn maximum_line(maximum: &Maximum) -> String {
 
 /// Returns the table of the results of several targets. It omits those that tested no rate.
 pub fn maxima_figures(maxima: &[Maximum]) -> Figures {
-    let columns = ["target", "result", "limit at higher rates"];
+    let columns = ["target", "result", "limit at higher rates", "contract"];
     let rows = maxima.iter().filter_map(|maximum| {
         let reported = maximum.reported()?;
         let limit = maximum.limit().map_or("", |limit| limit.description());
         let result = marked(&maximum_line(maximum), reported.failed_checks());
-        Some(vec![reported.target.clone(), result, limit.to_owned()])
+        let contract =
+            reported.contract.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
+        Some(vec![reported.target.clone(), result, limit.to_owned(), contract])
     });
     Figures {
         title: "Highest sustained rates".to_owned(),

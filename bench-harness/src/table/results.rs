@@ -297,6 +297,7 @@ impl Table {
             "The runs did not fill the page cache, so MB/s is the rate of a burst; see --sustained."
         };
         lines.push(cache.to_owned());
+        lines.push(settings::describe_contract(&self.conditions.set));
         lines.extend(memory.map(|limit| {
             format!(
                 "Each node is limited to {} of memory, including the page cache.",

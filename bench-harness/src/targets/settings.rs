@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::node::Product;
+use crate::run::contract::{DURABILITY, PAGE_CACHE};
 
 const MIB: u64 = 1 << 20;
 /// The names by which `--set NAME:KEY=VALUE` selects a broker.
@@ -69,6 +70,23 @@ pub fn owned_by(owner: &str, set: &[String]) -> Vec<String> {
 pub fn unowned<'a>(owners: &[String], set: &'a [String]) -> Vec<&'a String> {
     let is_owned = |setting: &str| owners.iter().any(|owner| owner == split_owner(setting).0);
     set.iter().filter(|setting| !is_owned(setting)).collect()
+}
+
+/// Names the durability contract of a comparison with these values of `--set`.
+pub(crate) fn describe_contract(set: &[String]) -> String {
+    let own = owned_by(OWNERS[0], set);
+    let chosen = own.iter().rev().find_map(|pair| pair.strip_prefix(DURABILITY)?.strip_prefix('='));
+
+    match chosen {
+        None | Some(PAGE_CACHE) => format!(
+            "The durability contract is {PAGE_CACHE}: no broker waits for an fsync, unless a \
+             workload or a setting requires it."
+        ),
+        Some(contract) => format!(
+            "The durability contracts differ: Millrace has {contract}, and any other broker has \
+             {PAGE_CACHE}, unless a workload or a setting requires an fsync."
+        ),
+    }
 }
 
 /// Describes a value of `--set` in a sentence.
@@ -161,6 +179,14 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_report_says_whether_the_contracts_differ() {
+        assert!(describe_contract(&[]).contains("contract is page-cache"));
+
+        let set = ["millrace.durability=auto".to_owned()];
+        assert!(describe_contract(&set).contains("differ: Millrace has auto"));
+    }
 
     #[test]
     fn settings_follow_the_node_and_each_broker_gets_only_its_own() {

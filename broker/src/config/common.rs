@@ -14,6 +14,8 @@ const VALUE: &str = "value";
 const DIGEST: &str = "digest";
 const ISSUER: &str = "issuer";
 
+/// Those that `shared_defaults.rs` has too can differ only from a broker that declares nothing. A
+/// setting whose default has changed must not be listed, or a rolling upgrade would stop.
 const SETTINGS: &[&str] = &[
     "auto.create.topics.enable",
     "compression.type",
@@ -28,14 +30,12 @@ const SETTINGS: &[&str] = &[
     "log.cleaner.delete.retention.ms",
     "log.cleaner.min.compaction.lag.ms",
     "log.cleanup.policy",
-    "log.message.timestamp.after.max.ms",
     "log.message.timestamp.before.max.ms",
     "log.message.timestamp.type",
     "log.retention.bytes",
     "log.retention.ms",
     "max.decompressed.message.bytes",
     "message.max.bytes",
-    "millrace.durability",
     "millrace.small.request.max.bytes",
     "millrace.validation",
     "min.insync.replicas",

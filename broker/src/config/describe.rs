@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use millrace_replication::Image;
 use millrace_replication::config_key::{ConfigKey, UpdateMode};
-use millrace_replication::image::Overrides;
+use millrace_replication::image::{Overrides, Partition};
 
 use super::layers::any_key;
 use super::tables::{
@@ -63,26 +64,46 @@ fn is_set(overrides: Option<&Overrides>, name: &str) -> bool {
     overrides.is_some_and(|overrides| overrides.contains_key(name))
 }
 
-/// Describes the requested settings of a topic, sorted by name.
+/// Describes the requested settings of a topic that exists, sorted by name.
+pub(crate) fn describe_stored_topic(
+    view: &View<'_>,
+    image: &Image,
+    topic: &str,
+    wanted: NameFilter<'_>,
+) -> Vec<SettingDescription> {
+    let partitions = image.topic(topic).into_iter().flat_map(|topic| topic.partitions());
+    let replicas = partitions.map(Partition::settled_replica_count).min().unwrap_or(1);
+    describe_topic(view, image.topic_config(topic), replicas, wanted)
+}
+
+/// Describes the requested settings of a topic with this number of replicas, sorted by name.
 pub fn describe_topic(
     view: &View<'_>,
     overrides: Option<&Overrides>,
+    replicas: usize,
     wanted: NameFilter<'_>,
 ) -> Vec<SettingDescription> {
     TOPIC
         .iter()
         .filter(|key| is_set(overrides, key.name) || is_always_described(key))
         .filter(|key| is_wanted(wanted, key.name))
-        .map(|key| describe_topic_setting(view, overrides, key))
+        .map(|key| describe_topic_setting(view, overrides, replicas, key))
         .collect()
 }
 
 fn describe_topic_setting(
     view: &View<'_>,
     overrides: Option<&Overrides>,
+    replicas: usize,
     key: &'static ConfigKey,
 ) -> SettingDescription {
     let mut layers = view.all_of_topic(overrides, key.name);
+    if key.name == "min.insync.replicas"
+        && let Some(default) = layers.first_mut().filter(|layer| layer.source == Source::Default)
+    {
+        default.value = view.min_isr(overrides).with_replicas(replicas).to_string();
+        default.written = default.value.clone().into();
+    }
     if key.name == "segment.bytes"
         && let Some(bytes) = super::topic::compressed_segment_bytes(view, overrides)
     {
@@ -154,7 +175,7 @@ fn describe_listener_setting<'a>(
 
     layers.extend(view.all(key.name));
     let description = describe_known(key, &layers, READ_ONLY);
-    let written = layers.first().map(|layer| layer.written.to_owned());
+    let written = layers.first().map(|layer| layer.written.to_string());
     // A sensitive setting has no value, and must not get one here.
     SettingDescription {
         name: name.to_owned(),
@@ -169,7 +190,7 @@ fn own_value(layers: &[LayerValue<'_>], name: &str, key: &ConfigKey) -> Option<S
     if key.is_sensitive() {
         return None;
     }
-    layers.iter().find(|layer| layer.name == name).map(|layer| key.normalize(layer.written))
+    layers.iter().find(|layer| layer.name == name).map(|layer| key.normalize(&layer.written))
 }
 
 /// Describes the cluster-wide dynamic broker settings. Only those that are set are returned.
@@ -252,7 +273,7 @@ fn built_in(key: &'static ConfigKey) -> Option<LayerValue<'static>> {
 }
 
 fn layer_value<'a>(name: &'a str, value: &'a str, source: Source) -> LayerValue<'a> {
-    LayerValue { name, written: value, value: value.trim().to_owned(), source }
+    LayerValue { name, written: value.into(), value: value.trim().to_owned(), source }
 }
 
 /// Describes only the settings in `overrides`. `key` looks up the definition of a setting.
@@ -268,7 +289,7 @@ fn describe_overrides(
         .filter(|(name, _)| is_wanted(wanted, name))
         .map(|(name, value)| {
             // The value is reported as written, because nothing has parsed it.
-            let layers = [LayerValue { name, written: value, value: value.clone(), source }];
+            let layers = [LayerValue { name, written: value.into(), value: value.clone(), source }];
             match key(name) {
                 // A name with a listener prefix differs from its key's, and is shown as read-only.
                 Some(key) => SettingDescription {
@@ -326,7 +347,7 @@ fn synonyms(layers: &[LayerValue<'_>], hidden: bool) -> Vec<Synonym> {
                 // A topic's own value needs no unit conversion.
                 Some(layer.value.clone())
             } else {
-                Some(layer.written.to_owned())
+                Some(layer.written.to_string())
             },
             source: layer.source,
         })

@@ -260,10 +260,10 @@ pub fn unsupported_metadata_warnings(image: &Image, has_authorizer: bool) -> Vec
 }
 
 /// Returns a warning for each static setting that a different value in the metadata overrides.
-/// A new cluster automatically stores its first controller's `min.insync.replicas` there.
+/// A cluster automatically stores the `min.insync.replicas` of its brokers' files there.
 pub fn overridden_settings(view: &View<'_>) -> Vec<String> {
     let overridden = view.statics.iter().filter_map(|(name, _)| {
-        let values = view.all(name);
+        let values = view.own_layers(name);
         let own = values.iter().find(|layer| layer.source == Source::StaticBroker)?;
         let effective = values.first().filter(|layer| layer.value != own.value)?;
         let scope =

@@ -11,6 +11,7 @@ pub(crate) struct RuntimeSettings {
     pub has_consumer_protocol: bool,
     pub has_streams_protocol: bool,
     pub describe_partitions_max: i32,
+    pub deletes_topics: bool,
     pub verifies_transactions: bool,
     pub coalesce_ms_max: u64,
     pub share_sessions_max: usize,
@@ -20,6 +21,8 @@ pub(crate) struct RuntimeSettings {
     pub balancer: balancer::Settings,
     pub move_bytes_per_second: u64,
     pub retention_disk_percent: Option<u64>,
+    /// `millrace.tier.backup.retention.ms`, if any node sets it.
+    pub backup_retention_ms: Option<u64>,
     pub scrub_interval_ms: u64,
     pub scrub_bytes_per_second: u64,
     pub group_metrics_interval_ms: u64,
@@ -48,11 +51,13 @@ impl RuntimeSettings {
         let protocols = view.list(setting!("group.coordinator.rebalance.protocols"));
         let has_protocol =
             |name| protocols.iter().any(|protocol| protocol.eq_ignore_ascii_case(name));
+        let backup_retention = setting!("millrace.tier.backup.retention.ms");
 
         Self {
             has_consumer_protocol: has_protocol("consumer"),
             has_streams_protocol: has_protocol("streams"),
             describe_partitions_max: view.int(setting!("max.request.partition.size.limit")),
+            deletes_topics: view.flag(setting!("delete.topic.enable")),
             verifies_transactions: view.flag(setting!("transaction.partition.verification.enable")),
             coalesce_ms_max: view.unsigned(setting!("millrace.coalesce.max.ms")),
             share_sessions_max: usize::try_from(
@@ -69,6 +74,9 @@ impl RuntimeSettings {
                 view.unsigned(setting!("millrace.retention.disk.percent")),
             )
             .filter(|percent| *percent > 0),
+            backup_retention_ms: view
+                .is_set(backup_retention)
+                .then(|| view.unsigned(backup_retention)),
             scrub_interval_ms: view.number(setting!("millrace.scrub.interval.ms")).unsigned_abs(),
             scrub_bytes_per_second: view
                 .number(setting!("millrace.scrub.bytes.per.second"))

@@ -176,6 +176,11 @@ pub fn broker_key(name: &str) -> Option<&'static ConfigKey> {
     find_key(BROKER, name)
 }
 
+/// Whether a broker setting can have this value.
+pub(super) fn is_valid(name: &str, value: &str) -> bool {
+    broker_key(name).is_some_and(|key| key.check(value).is_ok())
+}
+
 /// Returns the definition of a topic setting.
 pub fn topic_key(name: &str) -> Option<&'static ConfigKey> {
     find_key(TOPIC, name)
@@ -205,7 +210,14 @@ mod tests {
     /// Collects the code under a directory, without tests and without the files that only list or
     /// validate settings.
     fn read_code(path: &std::path::Path, code: &mut String) {
-        let skipped = ["tests", "tests.rs", "tables", "tables.rs", "config/resources.rs"];
+        let skipped = [
+            "tests",
+            "tests.rs",
+            "tables",
+            "tables.rs",
+            "config/resources.rs",
+            "shared_defaults.rs",
+        ];
         if skipped.iter().any(|name| path.ends_with(name)) {
             return;
         }

@@ -30,6 +30,9 @@ pub enum TimestampType {
 pub enum Durability {
     /// The write reached the page cache.
     PageCache,
+    /// Like `GroupCommit` for `acks=all` while the leader is the only in-sync replica, and otherwise
+    /// like `PageCache`.
+    Auto,
     /// An fsync that is shared with other writes has completed.
     GroupCommit,
     /// An fsync for this batch alone has completed.
@@ -93,8 +96,6 @@ pub struct TopicConfig {
     pub flush_ms: i64,
     /// `file.delete.delay.ms`.
     pub file_delete_delay_ms: i64,
-    /// `min.insync.replicas`.
-    pub min_insync_replicas: i32,
     /// `compression.type`, as written.
     pub compression_type: String,
     /// `compression.gzip.level`; -1 is gzip's own default.
@@ -165,7 +166,6 @@ impl TopicConfig {
             flush_ms: topic.number(key!("flush.ms")),
             file_delete_delay_ms: topic.number(key!("file.delete.delay.ms")),
 
-            min_insync_replicas: topic.int(key!("min.insync.replicas")),
             compression_type: topic.text(key!("compression.type")).trim().to_owned(),
             gzip_level: topic.int(key!("compression.gzip.level")),
             zstd_level: topic.int(key!("compression.zstd.level")),
@@ -266,12 +266,13 @@ impl Topic<'_> {
         let is_set = effective.is_some_and(|layer| layer.source != Source::Default);
 
         match effective.map(|layer| layer.value.trim()) {
+            Some("page-cache") => Durability::PageCache,
             Some("group-commit") => Durability::GroupCommit,
             Some("every-batch") => Durability::EveryBatch,
             Some(_) | None if !is_set && self.number(key!("flush.messages")) == 1 => {
                 Durability::GroupCommit
             }
-            Some(_) | None => Durability::PageCache,
+            Some(_) | None => Durability::Auto,
         }
     }
 }

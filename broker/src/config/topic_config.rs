@@ -6,6 +6,7 @@ use millrace_engine::{
     ValidationRules,
 };
 use millrace_replication::controller::{is_internal_topic, mirror, tier};
+use millrace_replication::defaults::MinIsr;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 
@@ -27,18 +28,14 @@ pub(crate) struct EngineConfig {
     /// Whether compression may close a segment before `segment.ms`, because that has its default.
     pub closes_early: bool,
     /// `min.insync.replicas`.
-    pub min_isr: usize,
+    pub min_isr: MinIsr,
     /// `unclean.leader.election.enable`.
     pub allows_unclean_election: bool,
 }
 
 /// Returns the view over the static settings and the dynamic settings in the image.
 pub(crate) fn view<'a>(setup: &'a Setup, image: &'a Image) -> View<'a> {
-    View {
-        statics: &setup.statics,
-        broker: image.broker_config(BrokerId(setup.node_id)),
-        cluster: image.cluster_config(),
-    }
+    View::in_cluster(&setup.statics, image, BrokerId(setup.node_id), setup.has_broker())
 }
 
 /// Returns the test for a topic that does not compress its segments.
@@ -97,7 +94,7 @@ pub(crate) fn resolve(setup: &Setup, image: &Image, topic: &str) -> EngineConfig
         } else {
             config::topic::merge_ms(&view, overrides)
         },
-        min_isr: usize::try_from(config.min_insync_replicas).unwrap_or(1),
+        min_isr: view.min_isr(overrides),
         allows_unclean_election: config.unclean_leader_election,
     }
 }
@@ -129,10 +126,11 @@ fn log_config(view: &View<'_>, config: &TopicConfig) -> LogConfig {
         flush_messages: unsigned(config.flush_messages),
         flush_ms: unsigned(config.flush_ms),
         durability: match config.durability {
-            config::Durability::PageCache => Durability::PageCache,
+            config::Durability::PageCache | config::Durability::Auto => Durability::PageCache,
             config::Durability::GroupCommit => Durability::GroupCommit,
             config::Durability::EveryBatch => Durability::EveryBatch,
         },
+        syncs_only_copy: config.durability == config::Durability::Auto,
         producer_id_expiration_ms: unsigned(view.number(setting!("producer.id.expiration.ms"))),
         producers_max: usize::try_from(view.number(setting!("millrace.producer.ids.max")))
             .unwrap_or(1),

@@ -1,10 +1,15 @@
 //! Resolves a setting over all layers, giving its effective value and the source of that value.
 
+use std::borrow::Cow;
+
 use millrace_replication::config_key::{ConfigKey, parse_bool, split_list};
+use millrace_replication::defaults::MinIsr;
 use millrace_replication::image::Overrides;
+use millrace_replication::{BrokerId, Image};
 
 use super::key::{FlagKey, FractionKey, ListKey, NumberKey, SettingKey, TextKey};
 use super::layers::{Statics, any_key};
+use super::shared_defaults::{self, Members};
 use super::tables::{broker_key, broker_synonyms, topic_key, topic_synonym};
 use millrace_net::quota::WindowConfig;
 
@@ -43,7 +48,7 @@ pub struct LayerValue<'a> {
     /// The name it was found under.
     pub name: &'a str,
     /// The value as written there.
-    pub written: &'a str,
+    pub written: Cow<'a, str>,
     /// The value in the unit of the requested name, formatted as Kafka reports it.
     pub value: String,
     /// The layer that holds the value.
@@ -59,12 +64,30 @@ pub struct View<'a> {
     pub broker: Option<&'a Overrides>,
     /// The cluster-wide dynamic configuration.
     pub cluster: Option<&'a Overrides>,
+    /// The other brokers, with which this node shares the defaults for topics.
+    pub members: Option<Members<'a>>,
 }
 
 impl<'a> View<'a> {
     /// Returns a view without dynamic configuration.
     pub const fn of(statics: &'a Statics) -> Self {
-        Self { statics, broker: None, cluster: None }
+        Self { statics, broker: None, cluster: None, members: None }
+    }
+
+    /// Returns the view of the node `own_id` in a cluster. `is_broker` is false for a node that is only
+    /// a controller.
+    pub(crate) fn in_cluster(
+        statics: &'a Statics,
+        image: &'a Image,
+        own_id: BrokerId,
+        is_broker: bool,
+    ) -> Self {
+        Self {
+            statics,
+            broker: image.broker_config(own_id),
+            cluster: image.cluster_config(),
+            members: Some(Members { image, own_id, is_broker, removed: None }),
+        }
     }
 
     /// Returns every value of a broker setting, starting with the effective one.
@@ -72,6 +95,22 @@ impl<'a> View<'a> {
     /// A higher layer takes precedence whatever its unit. Within a layer, the finer unit does. An
     /// invalid stored value is skipped.
     pub fn all(&self, name: &'a str) -> Vec<LayerValue<'a>> {
+        let mut layers = self.own_layers(name);
+        if let Some(default) = layers.first_mut().filter(|layer| layer.source == Source::Default)
+            && let Some(value) = shared_defaults::derived_default(self, name)
+        {
+            default.value = value.to_string();
+            default.written = value.to_string().into();
+        }
+
+        if let Some(layer) = shared_defaults::cluster_layer(self, name, &layers) {
+            layers.insert(0, layer);
+        }
+        layers
+    }
+
+    /// Like [`Self::all`], but as if this node had no cluster.
+    pub(super) fn own_layers(&self, name: &'a str) -> Vec<LayerValue<'a>> {
         let synonyms = broker_synonyms(name);
         let mut layers = Vec::new();
 
@@ -86,7 +125,12 @@ impl<'a> View<'a> {
                     let value =
                         any_key(synonym).map_or(written.into(), |key| key.normalize(written));
                     let value = unit.convert(&value);
-                    layers.push(LayerValue { name: synonym, written, value, source });
+                    layers.push(LayerValue {
+                        name: synonym,
+                        written: written.into(),
+                        value,
+                        source,
+                    });
                 }
             }
         }
@@ -135,7 +179,7 @@ impl<'a> View<'a> {
             .filter(|value| key.is_none_or(|key| key.check(value).is_ok()))
             .map(|value| LayerValue {
                 name,
-                written: value,
+                written: value.into(),
                 value: key.map_or(value.trim().to_owned(), |key| key.normalize(value)),
                 source: Source::Topic,
             });
@@ -145,13 +189,31 @@ impl<'a> View<'a> {
             (Some(broker), _) => layers.extend(self.all(broker)),
             (None, Some(default)) => layers.push(LayerValue {
                 name,
-                written: default,
+                written: default.into(),
                 value: default.to_owned(),
                 source: Source::Default,
             }),
             (None, None) => {}
         }
         layers
+    }
+
+    /// Returns the `min.insync.replicas` of a topic with these settings of its own.
+    pub(crate) fn min_isr(&self, overrides: Option<&'a Overrides>) -> MinIsr {
+        let layers = self.all_of_topic(overrides, "min.insync.replicas");
+        match (layers.first(), self.members) {
+            (Some(layer), Some(members)) if layer.source == Source::Default => {
+                MinIsr::default_in(members.image)
+            }
+            (layer, _) => {
+                MinIsr::Fixed(layer.and_then(|layer| layer.value.parse().ok()).unwrap_or(1))
+            }
+        }
+    }
+
+    /// Whether any layer above the built-in default has a value for a broker setting.
+    pub(crate) fn is_set<const TYPE: u8>(&self, key: SettingKey<TYPE>) -> bool {
+        self.all(key.name()).iter().any(|layer| layer.source != Source::Default)
     }
 
     /// Returns the effective value of a broker setting, or `None` where Kafka has null.
@@ -230,7 +292,7 @@ impl<'a> View<'a> {
 
 /// Returns the dynamic value of a broker setting, unless it is invalid. Apache Kafka or another
 /// version may have stored a value that this broker rejects.
-fn valid_override<'a>(overrides: &'a Overrides, name: &str) -> Option<&'a str> {
+pub(super) fn valid_override<'a>(overrides: &'a Overrides, name: &str) -> Option<&'a str> {
     let value = overrides.get(name)?;
     let is_invalid = any_key(name).is_some_and(|key| key.check(value).is_err());
     if is_invalid { None } else { Some(value) }

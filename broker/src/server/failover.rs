@@ -29,7 +29,7 @@ use self::connections::{Access, Attempt, DialError, Dialer, Reached};
 use self::directories::DirectoryProbe;
 use super::keystores::{self, ListenerTlsError};
 use super::token_keys::{self, JwksError};
-use crate::config::{BrokerConfig, PeerConfig, Statics, common, topic_config};
+use crate::config::{BrokerConfig, PeerConfig, Statics, common, shared_defaults, topic_config};
 use crate::listener_tls::replacement::{NodeUse, ReplacementError, ReplacementRules};
 use crate::listener_tls::{ListenerTls, StoreFiles};
 use crate::setup::Setup;
@@ -187,6 +187,14 @@ impl Checker {
         let unsuitable = future_topics::check(&view, image, count).into_iter();
         let mut findings: Vec<_> =
             unsuitable.map(|(check, summary)| finding(check, summary)).collect();
+
+        // Every broker derives the same disagreements from the metadata.
+        if brokers.first() == Some(&setup.node_id) {
+            let disagreements = shared_defaults::disagreements(&view).into_iter();
+            findings.extend(
+                disagreements.map(|summary| finding(FailoverCheck::SettingsDiffer, summary)),
+            );
+        }
 
         // All brokers compare themselves with the first, so that a difference is reported only once.
         let first =

@@ -62,6 +62,7 @@ use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};
 use millrace_net::ErrorCode;
+use millrace_replication::defaults;
 use millrace_replication::image::Partition;
 use millrace_replication::placement::{Availability, FullDirs, is_nearly_full};
 use millrace_replication::random::Random;
@@ -246,7 +247,10 @@ impl Context {
     pub(crate) fn set_image(&mut self, image: Arc<Image>) {
         let old = self.view();
         let new = topic_config::view(&self.setup, &image);
-        if old.broker != new.broker || old.cluster != new.cluster {
+        if old.broker != new.broker
+            || old.cluster != new.cluster
+            || defaults::have_changed(&self.image, &image)
+        {
             self.settings = RuntimeSettings::resolve(&new);
         }
 

@@ -148,6 +148,8 @@ pub(crate) struct Lifecycle {
     postponed: postponed::Postponed,
     /// The strays that are deleted once their partitions are healthy (shard 0 only).
     replaced: Vec<reclaim::ReplacedReplica>,
+    /// The disagreements between the brokers' settings that have been logged (shard 0 only).
+    disagreements: Vec<String>,
     deadlines: Deadlines<Timer>,
 }
 
@@ -270,6 +272,7 @@ impl Supervisor<'_> {
                 self.network.open_listeners(self.cx);
             }
             MetadataNotice::Probed(caller) => self.on_probed(&caller),
+            MetadataNotice::Isolated => self.replicas.sync_possible_only_copies(),
             MetadataNotice::Leave => {
                 self.metadata.on_left();
                 self.begin_stop();

@@ -125,6 +125,8 @@ pub(crate) enum MetadataNotice {
     Control(Control, Arc<str>),
     /// Another node has probed the sender.
     Probed(Caller),
+    /// No controller responds, so no ISR can shrink, and this node may have the last copy of any record.
+    Isolated,
     /// The controlled shutdown is complete, and the receiver stops.
     Leave,
 }

@@ -43,6 +43,7 @@ pub(crate) use partitions::{Partition, Partitions, refuse};
 
 use std::collections::{BTreeMap, VecDeque};
 
+use millrace_engine::Durability;
 use millrace_engine::{DeletedRecords, Offset, Shedding};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Key;
@@ -53,7 +54,9 @@ use millrace_replication::isr::slow::Late;
 use millrace_replication::report::ReplicaReport;
 use millrace_wire::Uuid;
 
-use crate::shard::context::{Context, MessageBatch, PartitionId, StandingRead, TopicPartition};
+use crate::shard::context::{
+    Context, MessageBatch, PartitionId, StandingRead, TopicInfo, TopicPartition,
+};
 use crate::shard::network::{Network, PeerEvent};
 use crate::shard::replicas::deferred::Deferred;
 use crate::shard::replicas::following::Followers;
@@ -262,6 +265,13 @@ impl Replicas {
         if let Some(partition) = self.partitions.get_mut(id) {
             partition.log.keep_tombstones_from(Some(offset));
         }
+    }
+
+    /// Whether a record of `topic` may be fsynced when one in a coordinator's partition would not be.
+    pub(crate) fn is_weaker_than(&self, id: PartitionId, topic: &TopicInfo) -> bool {
+        let lacks_rule = |partition: &Partition| !partition.log.spec().config.syncs_only_copy;
+        topic.log_config.contract() != Durability::PageCache
+            || (topic.log_config.syncs_only_copy && self.partitions.get(id).is_some_and(lacks_rule))
     }
 
     /// Makes a partition's log sync its next append, whatever its topic's durability contract is.

@@ -44,11 +44,18 @@ pub(crate) struct NodeTime {
     pub correction_ms: i64,
     pub trust: Trust,
     pub uncertainty: Uncertainty,
-    /// Whether the system clock has recently stepped, so that other nodes must not rely on it.
+    /// Whether the system clock has recently stepped.
     pub has_stepped: bool,
 }
 
 impl NodeTime {
+    /// Whether other nodes may rely on the system clock. They must not if this node expires nothing by
+    /// it because it may be ahead, or several such clocks would confirm each other.
+    pub(crate) const fn is_steady(self) -> bool {
+        let is_doubted = matches!(self.trust, Trust::Doubted { .. }) && self.correction_ms == 0;
+        !self.has_stepped && !is_doubted && self.correction_ms <= 0
+    }
+
     /// Describes what is wrong with the system clock, if anything.
     pub(crate) fn problem(self) -> Option<String> {
         match self.trust {
@@ -98,6 +105,8 @@ struct State {
     stored_steps: Vec<Step>,
     unstored_step: Option<Step>,
     doubted_since: Option<Mono>,
+    /// The earlier time that has caused the doubt.
+    earlier: Option<i64>,
     /// When no other node could last have confirmed the clock.
     alone_at: Option<Mono>,
     /// The clock of each other node, and when it was reported.
@@ -130,6 +139,7 @@ impl State {
         if paused_ms > TOLERANCE_MS {
             // The monotonic clock may have jumped or stood still, so no earlier offset holds.
             self.reference = None;
+            self.earlier = None;
             self.peers.clear();
             self.running_since = now;
             return None;
@@ -190,6 +200,7 @@ impl State {
             own: Clock { offset: system, is_steady },
             peers: &peers,
             reference: self.reference,
+            earlier: self.earlier,
             stored: self.last_write.map(|wall| offset_ms(Now { wall, ..now })),
             awaits_peers: self.awaits_peers(now.mono, others),
             doubted_ms: self.doubted_since.map_or(0, |since| now.mono.since(since) / 1_000_000),
@@ -200,9 +211,11 @@ impl State {
         if trust == Trust::Trusted && evidence.supports(offset) {
             self.reference = Some(offset);
         }
-        if matches!(trust, Trust::Doubted { .. }) {
+        if let Trust::Doubted { ahead_ms } = trust {
+            self.earlier.get_or_insert(offset.saturating_sub(ahead_ms));
             self.doubted_since.get_or_insert(now.mono);
         } else {
+            self.earlier = None;
             self.doubted_since = None;
         }
 
@@ -435,6 +448,18 @@ mod tests {
 
         let time = run(&clocks, 4_202..=4_203, DAY, one);
         assert_eq!((time.trust, time.correction_ms), (Trusted, DAY), "the earlier time stays");
+    }
+
+    #[test]
+    fn a_doubted_clock_is_not_steady_even_after_the_earlier_one_is_gone() {
+        let clocks = Clocks::default();
+        let one = OtherBrokers::Running(1);
+        clocks.record_peer(BrokerId(2), at(0, 0), true);
+        assert!(!run(&clocks, 0..=20, DAY, one).is_steady());
+
+        clocks.record_peer(BrokerId(2), at(21_000, DAY), true);
+        let time = run(&clocks, 21..=60, DAY, one);
+        assert_eq!((time.trust, time.is_steady()), (Doubted { ahead_ms: DAY }, false));
     }
 
     #[test]

@@ -77,7 +77,8 @@ impl Recover {
         }
         output::line(&format!(
             "node {node_id} is now the only voter. Start it, then start the replacements on empty directories. A topic \
-             whose min.insync.replicas is above 1 takes no writes with acks=all until they are in sync"
+             whose min.insync.replicas is above 1, as by default with three replicas, takes no writes with acks=all until \
+             they are in sync"
         ))
     }
 }

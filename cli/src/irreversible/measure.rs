@@ -14,6 +14,8 @@ use crate::selector::{flatten, indexes};
 
 /// With this replica id, any replica serves ListOffsets.
 const DEBUGGING_REPLICA_ID: i32 = -2;
+/// A timestamp that is further ahead of this machine's clock than this lies in the future.
+const CLOCK_SKEW_MAX_MS: i64 = 60_000;
 
 /// Describes how much of a topic exceeds the new value of a setting, if that can be determined.
 pub(super) fn excess(
@@ -25,6 +27,11 @@ pub(super) fn excess(
     let limit: u64 = value.trim().parse().ok()?;
     let (count, unit) = match setting {
         "retention.ms" => {
+            // Such a record ages from its append, which no request can search for.
+            if has_future_timestamp(cluster, topic).ok()? {
+                return None;
+            }
+
             let cutoff_ms = crate::now_ms().saturating_sub_unsigned(limit).max(0);
             (offsets_before(cluster, topic, cutoff_ms).ok()?, "records")
         }
@@ -32,6 +39,13 @@ pub(super) fn excess(
         _ => return None,
     };
     Some(if count == 0 { "nothing".to_owned() } else { format!("up to {} {unit}", grouped(count)) })
+}
+
+fn has_future_timestamp(cluster: &mut Cluster, name: &str) -> Result<bool, CliError> {
+    let topic = cluster.topic(name, Cluster::NO_CREATE)?;
+    let future_ms = crate::now_ms().saturating_add(CLOCK_SKEW_MAX_MS);
+    let found = offsets(cluster, &topic, &indexes(&topic), future_ms)?;
+    Ok(found.values().any(|offset| *offset >= 0))
 }
 
 /// Counts the offsets of a topic that precede a timestamp of ListOffsets.

@@ -162,7 +162,7 @@ fn check_min_isr(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> 
         || moves.iter().filter(|planned| planned.to.len() < planned.from.replicas.len());
     let topics: BTreeSet<_> = shrinking().map(|planned| planned.from.topic.clone()).collect();
     let metadata = cluster.metadata(Some(&Vec::from_iter(topics)))?;
-    let minimums = config::min_isrs(cluster, &metadata)?;
+    let minimums = config::configured_min_isrs(cluster, &metadata)?;
 
     for planned in shrinking() {
         let topic = &planned.from.topic;

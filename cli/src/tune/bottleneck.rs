@@ -14,6 +14,7 @@ use millrace_text::units::Unit;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use crate::config::{self, Resource};
 use crate::error::CliError;
 use crate::progress::Progress;
 use crate::topic::analyze;
@@ -41,8 +42,15 @@ pub struct Options {
 impl Options {
     pub(super) fn run(self) -> Result<(), CliError> {
         let mut cluster = self.common.connect()?;
-        let Observation { nodes, is_complete } =
+        let Observation { mut nodes, is_complete } =
             watch(&mut cluster, Duration::from_secs(self.duration))?;
+        for node in &mut nodes {
+            node.has_default_contract = node
+                .topics
+                .first()
+                .is_some_and(|topic| has_default_contract(&mut cluster, &topic.name));
+        }
+
         let mut found = decide(&nodes);
         add_analyses(&mut cluster, &mut found);
 
@@ -100,6 +108,20 @@ fn watch(cluster: &mut Cluster, duration: Duration) -> Result<Observation, CliEr
 
     let loads = samples.iter().filter_map(|(id, samples)| NodeLoad::of(nodes[id].node_id, samples));
     Ok(Observation { nodes: loads.collect(), is_complete: samples.len() == nodes.len() })
+}
+
+/// Returns whether a topic has the contract `auto`, and no flush setting makes it fsync anyway. It is
+/// false for a topic that this user may not describe.
+fn has_default_contract(cluster: &mut Cluster, topic: &str) -> bool {
+    let keys = ["millrace.durability", "flush.messages", "flush.ms"].map(str::to_owned);
+    let Ok(entries) = config::describe(cluster, &Resource::topic(topic), Some(keys.into())) else {
+        return false;
+    };
+
+    let has = |name: &str, value: &str| {
+        entries.iter().any(|entry| entry.name == name && entry.value.as_deref() == Some(value))
+    };
+    has("millrace.durability", "auto") && !has("flush.messages", "1") && !has("flush.ms", "0")
 }
 
 /// Puts the recommendation of `topic analyze` first, where fewer bytes would help.

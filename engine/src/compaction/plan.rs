@@ -91,7 +91,7 @@ impl Cleanable {
 /// Whether `min.compaction.lag.ms` protects a segment.
 fn is_too_young(config: &LogConfig, now: Now, segment: &Segment) -> bool {
     let lag_ms = i64::try_from(config.min_compaction_lag_ms).unwrap_or(i64::MAX);
-    lag_ms > 0 && segment.newest_ms(i64::MAX) > now.wall.0.saturating_sub(lag_ms)
+    lag_ms > 0 && segment.times().newest_ms() > now.wall.0.saturating_sub(lag_ms)
 }
 
 /// Groups the sealed segments below `end`. Each group is merged into one segment. A group lists the

@@ -29,7 +29,7 @@ use crate::Offset;
 use crate::config::Durability;
 use crate::event::{AppendError, LogEvent};
 use crate::in_flight::{Outcome, Pending};
-use crate::log::append::queue::{Ack, AppendOutcome, Queued};
+use crate::log::append::queue::{Ack, AppendOutcome, Commit, Queued};
 use crate::log::append::storage::{Source, Storage};
 use crate::log::{Log, Phase};
 use crate::producer_state::{Admission, BatchMetadata, ProducerError};
@@ -58,6 +58,17 @@ impl Log {
         batch: &ValidatedBatch,
         ticket: u64,
     ) -> Result<AppendOutcome, AppendError> {
+        self.append_with(now, batch, ticket, Commit::Contract)
+    }
+
+    /// Like [`Self::append`], but `commit` decides what the acknowledgement waits for.
+    pub fn append_with(
+        &mut self,
+        now: Now,
+        batch: &ValidatedBatch,
+        ticket: u64,
+        commit: Commit,
+    ) -> Result<AppendOutcome, AppendError> {
         let mut admitted = self.admit(batch, Source::Producer);
         // Only the leader checks the size, because `segment.bytes` may be lowered before a replica
         // gets the batch.
@@ -74,7 +85,7 @@ impl Log {
         match self.check_producer(batch) {
             Ok(Admission::Append) => {}
             Ok(Admission::Duplicate(original)) => {
-                return Ok(self.respond_to_duplicate(original, ticket));
+                return Ok(self.respond_to_duplicate(original, ticket, commit));
             }
             Err(error) => {
                 // This error ends when other producers expire, and the retry must then come first.
@@ -97,7 +108,9 @@ impl Log {
         self.epochs.record(self.spec.leader_epoch, base_offset);
 
         let bytes = batch.bytes.clone();
-        let ack = Ack { ticket, base_offset, end: self.offsets.log_end(), log_append_time_ms };
+        let end = self.offsets.log_end();
+        self.record_commit(base_offset..end, commit);
+        let ack = Ack { ticket, base_offset, end, log_append_time_ms, commit };
         self.appender.push(now.mono, Queued { stamped, bytes, rolls, undo }, ack);
         Ok(AppendOutcome::Queued { base_offset, last_offset: header.last_offset() })
     }
@@ -122,17 +135,25 @@ impl Log {
     }
 
     /// Handles a retry of a batch that is already written or queued.
-    fn respond_to_duplicate(&mut self, original: BatchMetadata, ticket: u64) -> AppendOutcome {
+    fn respond_to_duplicate(
+        &mut self,
+        original: BatchMetadata,
+        ticket: u64,
+        commit: Commit,
+    ) -> AppendOutcome {
         let base_offset = original.base_offset();
         let end = original.last_offset.next();
         // Kafka returns a duplicate's stored timestamp regardless of the timestamp type.
         let log_append_time_ms = original.timestamp;
-        if end <= self.committed_offset() {
+        // The original may have needed no sync, because another replica was in sync then.
+        self.record_commit(base_offset..end, commit);
+        let is_written = commit == Commit::Write && end <= self.write_acknowledged_offset();
+        if is_written || end <= self.committed_offset() {
             return AppendOutcome::Duplicate { base_offset, log_append_time_ms };
         }
 
         // The original is not committed yet, so the retry is acknowledged together with it.
-        self.appender.insert_ack(Ack { ticket, base_offset, end, log_append_time_ms });
+        self.appender.insert_ack(Ack { ticket, base_offset, end, log_append_time_ms, commit });
         AppendOutcome::Queued { base_offset, last_offset: original.last_offset }
     }
 
@@ -277,16 +298,36 @@ impl Log {
         bytes
     }
 
-    /// Acknowledges every batch that is now committed.
+    /// Returns the end of the batches that satisfy [`Commit::Write`].
+    fn write_acknowledged_offset(&self) -> Offset {
+        if self.appender.contract() == Durability::PageCache {
+            self.offsets.written()
+        } else {
+            self.committed_offset()
+        }
+    }
+
+    #[inline]
+    fn acknowledge(&mut self, ack: Ack) {
+        self.events.push(LogEvent::Appended {
+            ticket: ack.ticket,
+            base_offset: ack.base_offset,
+            log_append_time_ms: ack.log_append_time_ms,
+            log_start_offset: self.offsets.log_start(),
+        });
+    }
+
+    /// Acknowledges every batch that is now committed, or is written and needs no more.
     pub(super) fn acknowledge_committed(&mut self, previously_committed: Offset) {
         let committed = self.committed_offset();
         while let Some(ack) = self.appender.pop_committed(committed) {
-            self.events.push(LogEvent::Appended {
-                ticket: ack.ticket,
-                base_offset: ack.base_offset,
-                log_append_time_ms: ack.log_append_time_ms,
-                log_start_offset: self.offsets.log_start(),
-            });
+            self.acknowledge(ack);
+        }
+        if committed < self.offsets.written() {
+            let written = self.write_acknowledged_offset();
+            while let Some(ack) = self.appender.pop_written(written) {
+                self.acknowledge(ack);
+            }
         }
 
         if committed > previously_committed {

@@ -6,6 +6,7 @@ use crate::Offset;
 use crate::log::{Log, MoveState};
 use crate::scrub::SegmentExtent;
 use crate::segment::LazyFile;
+use crate::segment::age::elapsed_ms;
 
 /// The size and the age of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,13 +64,11 @@ impl Log {
     /// Describes the active segment, unless it is empty.
     pub fn active_age(&self, now: Now) -> Option<SegmentAge> {
         let active = self.segments.last().filter(|active| self.is_running() && active.bytes > 0)?;
-        let since = |from: i64, to: i64| u64::try_from(to.saturating_sub(from)).unwrap_or(0);
-        let first_ms = active.first_timestamp().filter(|first| *first >= 0);
 
         Some(SegmentAge {
             bytes: active.bytes,
-            idle_ms: since(active.touched_ms, now.wall.0),
-            span_ms: first_ms.map_or(0, |first| since(first, active.newest_ms(i64::MAX))),
+            idle_ms: elapsed_ms(active.touched_ms, now.wall.0),
+            span_ms: self.tip.span_ms(active),
         })
     }
 

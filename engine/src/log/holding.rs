@@ -13,9 +13,12 @@
 //!   acknowledgement.
 //! - Reads are never served from held batches. A reader waits for the segment write but not for a
 //!   sync, and a log that is being read holds nothing.
+//! - Only `group-commit` holds batches. Under `auto`, an append that needs no sync would have to wait
+//!   for theirs, and other programs would not find all records in the segments after a crash.
 
 use millrace_io::{Now, Op};
 
+use crate::config::Durability;
 use crate::event::LogEvent;
 use crate::in_flight::{Outcome, Pending};
 use crate::log::Log;
@@ -67,7 +70,12 @@ impl Log {
 
     /// Returns whether the log would hold its queued batches if their blocks were preallocated.
     pub(super) fn wants_to_hold(&self, now: Now) -> bool {
-        self.cover.keeps_reservations() && self.wants_wal() && self.held.is_worth_holding(now.mono)
+        self.cover.keeps_reservations() && self.can_hold() && self.held.is_worth_holding(now.mono)
+    }
+
+    /// Returns whether the log's contract allows holding.
+    fn can_hold(&self) -> bool {
+        self.appender.contract() == Durability::GroupCommit && self.cover.is_offered()
     }
 
     /// Returns whether the queued batches can go to the write-ahead log without a segment write.
@@ -113,7 +121,7 @@ impl Log {
 
     /// Records a write, for [`Self::wants_to_hold`].
     pub(super) fn record_write(&mut self, now: Now) {
-        if self.wants_wal() {
+        if self.can_hold() {
             self.held.record_write(now.mono);
         }
     }
@@ -135,7 +143,7 @@ impl Log {
 
     /// Records a read of the active segment, which is likely to be read again soon.
     pub(super) fn record_read(&mut self) {
-        if self.wants_wal() {
+        if self.can_hold() {
             self.held.record_read(self.activity.last_used());
         }
     }

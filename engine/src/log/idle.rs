@@ -160,6 +160,7 @@ impl Log {
 
         self.appender.shrink();
         self.held.reset();
+        self.cover.forget_demand_count();
         self.prefetcher.shrink();
         self.reader.shrink();
         self.unload_aborted();

@@ -16,7 +16,7 @@ use millrace_io::{Now, Op};
 
 use crate::builder::NO_TIMESTAMP;
 use crate::event::AppendError;
-use crate::log::append::queue::{Ack, Queued};
+use crate::log::append::queue::{Ack, Commit, Queued};
 use crate::log::append::storage::Source;
 use crate::log::recovery::state::{Opening, PendingTruncation, TierEnd};
 use crate::log::roll::tip::Tip;
@@ -80,6 +80,7 @@ impl Log {
             base_offset,
             end: self.offsets.log_end(),
             log_append_time_ms: NO_TIMESTAMP,
+            commit: Commit::Contract,
         };
         let bytes = batch.bytes.clone();
         self.appender.push(now.mono, Queued { stamped, bytes, rolls, undo }, ack);

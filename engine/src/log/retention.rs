@@ -4,7 +4,8 @@
 //! - A deleted segment's files are renamed to `.deleted` immediately and removed after
 //!   `file.delete.delay.ms`, or at once if space is scarce. Readers that hold the file open are not
 //!   affected.
-//! - The time and size rules are Kafka's (`UnifiedLog.deleteOldSegments`).
+//! - Only a leader deletes by age or size. The size rule is Kafka's (`UnifiedLog.deleteOldSegments`),
+//!   and [`SegmentTimes`] has the rule for the age.
 
 pub(crate) mod deletions;
 pub(crate) mod disk;
@@ -14,13 +15,14 @@ pub(crate) mod start_marker;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use millrace_io::{IoError, IoErrorKind, Now, Op};
+use millrace_io::{IoError, IoErrorKind, Now, Op, WallMs};
 
 use crate::Offset;
 use crate::event::{AppendError, DeletionCause, LogEvent};
 use crate::in_flight::Pending;
 use crate::log::snapshots::SnapshotRetry;
 use crate::log::{Log, Phase};
+use crate::segment::age::SegmentTimes;
 use crate::segment::{DeletionMode, LOST_SUFFIX, START_SUFFIX, Segment, file_name};
 
 /// The maximum number of segments deleted per retention check. The next check continues.
@@ -47,16 +49,26 @@ impl Log {
         self.deletions.is_replicated
     }
 
+    /// Records whether another replica decides where the log starts.
+    pub const fn set_following(&mut self, is_following: bool) {
+        self.deletions.is_following = is_following;
+    }
+
     /// Keeps segments from expiring, while the wall clock may be wrong.
     pub const fn pause_expiry(&mut self, is_paused: bool) {
         self.deletions.is_expiry_paused = is_paused;
+    }
+
+    /// Returns the log start offset without the requested deletions that a crash could still undo.
+    pub fn stored_start_offset(&self) -> Offset {
+        self.deletions.start_marker.unstored_from().unwrap_or(self.offsets.log_start())
     }
 
     /// Advances the log start offset (DeleteRecords) and deletes the segments entirely below it.
     ///
     /// - `offset` must not exceed the high watermark. An offset below the current start has no
     ///   effect.
-    /// - Returns the new log start offset, which the caller must write to the checkpoint.
+    /// - Returns the new log start offset. [`Self::stored_start_offset`] shows when it is durable.
     pub fn advance_log_start<M>(
         &mut self,
         now: Now,
@@ -83,6 +95,10 @@ impl Log {
 
         self.activity.record_use(now.mono);
         if offset > self.offsets.log_start() {
+            // Retention would delete its records again after a crash, but a request is not repeated.
+            if matches!(cause, DeletionCause::Requested | DeletionCause::Leader) {
+                self.deletions.start_marker.require(self.offsets.log_start()..offset);
+            }
             self.move_log_start(offset, cause);
             self.delete_below_log_start(ops);
         } else if offset > self.partition_start_offset() {
@@ -129,7 +145,8 @@ impl Log {
         }
     }
 
-    /// Deletes the segments that exceed `retention.ms` or `retention.bytes`.
+    /// Deletes the segments below the log start offset and, unless the log follows another one, those
+    /// that exceed `retention.ms` or `retention.bytes`.
     ///
     /// If a segment's index has to be read first, the check resumes automatically afterwards.
     pub fn enforce_retention<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
@@ -149,13 +166,12 @@ impl Log {
         let config = &self.spec.config;
         let is_all_local =
             config.is_copy_disabled && self.offsets.log_start() == self.local_start_offset();
-        if config.tier.is_some() && !is_all_local {
+        if self.deletions.is_following || (config.tier.is_some() && !is_all_local) {
             return;
         }
 
         let oversize = self.oversize_count(config.retention_bytes);
-        // Unlike local retention, this also believes timestamps in the future.
-        let expired = self.expired_count(now, config.retention_ms, i64::MAX, ops);
+        let expired = self.expired_count(now, config.retention_ms, SegmentTimes::is_expired, ops);
         let mut count = expired.max(oversize).min(RETENTION_SEGMENTS_MAX);
         // The active segment can be deleted only once another one follows it.
         if count == self.segments.len() && !self.maybe_roll_for_retention(now, ops) {
@@ -186,13 +202,13 @@ impl Log {
         }
     }
 
-    /// Counts the leading segments that are older than `retention_ms`. A timestamp after
-    /// `latest_ms` is ignored. At an unknown timestamp it stops, and starts reading the index.
+    /// Counts the leading segments that have expired under `retention_ms` by the rule `is_expired`.
+    /// At an unknown timestamp it stops, and starts reading the index.
     pub(super) fn expired_count<M>(
         &mut self,
         now: Now,
         retention_ms: Option<u64>,
-        latest_ms: i64,
+        is_expired: fn(SegmentTimes, WallMs, u64) -> bool,
         ops: &mut Vec<Op<M>>,
     ) -> usize {
         let Some(retention_ms) = retention_ms else {
@@ -211,10 +227,7 @@ impl Log {
                 return index;
             }
 
-            let youngest = self.segments[index].newest_ms(latest_ms);
-            // A timestamp in the future has the age 0.
-            let age_ms = u64::try_from(now.wall.0.saturating_sub(youngest)).unwrap_or(0);
-            if age_ms <= retention_ms {
+            if !is_expired(self.segments[index].times(), now.wall, retention_ms) {
                 return index;
             }
         }
@@ -315,33 +328,36 @@ impl Log {
         self.drive_jobs(ops);
     }
 
-    /// Writes the start marker if a tiered log starts in a local segment that has none.
+    /// Writes the start marker if a requested start has none, or a tiered log starts in a local
+    /// segment that has none.
     fn maybe_mark_start<M>(&mut self, ops: &mut Vec<Op<M>>) {
-        if self.spec.config.tier.is_none() || self.directory.is_missing() {
+        if self.directory.is_missing() {
             return;
         }
 
         let start = self.offsets.log_start();
         let base = self.segments[self.segments.index_of(start)].base_offset;
-        if !self.deletions.start_marker.begin_write(base, start) {
-            return;
-        }
+        // A log that starts in the tier needs no marker of its own.
+        let needs_base = self.spec.config.tier.is_some() && base <= start;
+        let least = if needs_base { base } else { Offset(0) };
+        let Some(offset) = self.deletions.start_marker.begin_write(least) else { return };
 
-        let name = file_name(base, START_SUFFIX);
-        self.write_metadata_file(&name, Bytes::new(), Pending::StartMarked { base }, ops);
+        let name = file_name(offset, START_SUFFIX);
+        self.write_metadata_file(&name, Bytes::new(), Pending::StartMarked { offset }, ops);
     }
 
     /// Removes the previous marker, and deletes the segments that waited for the new one. A failed
     /// write does not block deletion, which must be able to free a disk without inodes.
     pub(super) fn on_start_marked<M>(
         &mut self,
-        base: Offset,
+        offset: Offset,
         result: Result<(), IoError>,
         ops: &mut Vec<Op<M>>,
     ) {
-        let replaced = self.deletions.start_marker.end_write(base, result);
+        let replaced = self.deletions.start_marker.end_write(offset, result);
 
         self.on_metadata_file_written(result);
+        self.events.push(LogEvent::StartStored);
         if !self.is_running() {
             return;
         }

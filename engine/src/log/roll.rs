@@ -63,8 +63,9 @@ impl Log {
         let is_synced = self.offsets.durable() == self.offsets.written()
             && !self.appender.has_in_flight()
             && self.appender.next_write_rolls() == Some(true);
-        let waits_for_sync = self.appender.contract() != Durability::PageCache && !is_synced;
-        if !self.ensure_wal_writes_synced() || waits_for_sync {
+        let needs_sync = self.appender.contract() != Durability::PageCache
+            || (self.cover.is_demand_unmet(&self.offsets) && self.cover.demanded_from() < base);
+        if !self.ensure_wal_writes_synced() || (needs_sync && !is_synced) {
             return;
         }
 
@@ -216,7 +217,8 @@ impl Log {
 
         let active = self.segments.active();
         let base = active.base_offset;
-        if self.pacing.take_index_flush(now.mono, active, self.appender.contract()) {
+        let is_cached = self.appender.contract() == Durability::PageCache && !relies_on_wal;
+        if self.pacing.take_index_flush(now.mono, active, is_cached) {
             self.flush_indexes(base, ops);
         }
     }

@@ -18,6 +18,7 @@ use crate::log::Log;
 use crate::log::txn_index::AbortedTxn;
 use crate::partition_metadata::{PARTITION_METADATA_FILE, write_partition_metadata};
 use crate::producer_state::{Admission, EndTxn, ProducerEntry, ProducerError, ProducerState};
+use crate::segment::age::elapsed_ms;
 use crate::segment::{SNAPSHOT_SUFFIX, file_name};
 use crate::validate::{ProducerRules, ValidatedBatch};
 use crate::{LeaderEpoch, Offset, ProducerId, producer_snapshot};
@@ -64,8 +65,17 @@ impl Log {
     /// Removes producers that have been idle for longer than `producer.id.expiration.ms`, and
     /// returns their number. Kafka checks every ten minutes.
     pub fn expire_producers(&mut self, now: Now) -> usize {
-        let expiration = self.spec.config.producer_id_expiration_ms;
-        self.producers.expire(now.wall, i64::try_from(expiration).unwrap_or(i64::MAX))
+        let expiration_ms = self.spec.config.producer_id_expiration_ms;
+        let is_recent = |time_ms| elapsed_ms(time_ms, now.wall.0) < expiration_ms;
+        let checked_end = std::mem::replace(&mut self.expiry_checked_end, self.offsets.log_end());
+
+        // The producer's clock may be wrong. Its batch is no newer than the segment's last append, and
+        // no older than the previous check if it lies after the end that the log had then.
+        self.producers.expire(|timestamp, offset| {
+            let segment = self.segments.get(self.segments.index_of(offset));
+            segment.is_none_or(|segment| is_recent(segment.touched_ms))
+                && (is_recent(timestamp) || offset >= checked_end)
+        })
     }
 
     /// Writes the leader epoch file if the epochs have changed.

@@ -6,11 +6,15 @@ pub(crate) mod coverage;
 pub(crate) mod marker;
 pub(crate) mod pass;
 
+use std::ops::Range;
+
 use millrace_io::{FileRef, IoError, Mono, Now, Op};
 
 use crate::Offset;
 use crate::config::Durability;
+use crate::event::LogEvent;
 use crate::in_flight::{Pending, is_exhausted, is_transient};
+use crate::log::append::queue::Commit;
 use crate::log::append::space::SPACE_RETRY_MS;
 use crate::log::{Log, Phase};
 use crate::segment::Segment;
@@ -29,7 +33,43 @@ impl Log {
     /// Requires the next appended record to be synced before it is committed, even under the
     /// page-cache contract. Later records wait for that sync too.
     pub fn demand_sync(&mut self) {
-        self.cover.demand_sync(&self.offsets);
+        let log_end = self.offsets.log_end();
+        self.cover.demand_sync(log_end..log_end.next(), &self.offsets);
+    }
+
+    /// Requests a sync of the written records, which delays no append. Returns true if there are any
+    /// to sync, and the caller must then call [`Self::end_turn`].
+    pub fn sync_soon(&mut self) -> bool {
+        let is_needed = self.safe_offset() < self.offsets.written();
+        if is_needed {
+            self.sync.request();
+        }
+        is_needed
+    }
+
+    /// Syncs all records, because no other replica has them any more. Those above the high watermark
+    /// count as committed only afterwards. The caller must then call [`Self::end_turn`].
+    pub fn sync_only_copy(&mut self) {
+        self.sync_soon();
+
+        let uncommitted = self.offsets.high_watermark()..self.offsets.log_end();
+        if !uncommitted.is_empty() {
+            self.cover.demand_sync(uncommitted, &self.offsets);
+        }
+    }
+
+    /// Records what the append of these offsets waits for.
+    #[inline]
+    pub(super) fn record_commit(&mut self, range: Range<Offset>, commit: Commit) {
+        if commit == Commit::Sync
+            && self.appender.contract() == Durability::PageCache
+            && self.safe_offset() < range.end
+        {
+            self.cover.demand_sync(range, &self.offsets);
+            if self.cover.count_demand() && self.wants_wal() {
+                self.events.push(LogEvent::WalWanted);
+            }
+        }
     }
 
     /// Starts a sync pass if the contract, `flush.*`, a roll or the limit on unsynced data requires
@@ -55,7 +95,12 @@ impl Log {
             if !is_delayed {
                 self.sync.cancel_delay();
             }
-            self.sync_marker.maybe_remove(&self.spec.dir, &mut self.in_flight_ops, ops);
+            // A log that syncs every append keeps its marker until it is idle.
+            if self.sync_marker.is_present()
+                && !(self.is_running() && self.cover.expects_demand(&self.offsets))
+            {
+                self.sync_marker.maybe_remove(&self.spec.dir, &mut self.in_flight_ops, ops);
+            }
             return;
         }
 
@@ -111,8 +156,8 @@ impl Log {
 
     /// Returns whether the `sync-pending` marker is in place, and starts creating it if not.
     ///
-    /// Only the page-cache contract, where syncs are rare, uses the marker. The other contracts
-    /// distrust the page cache after every unclean shutdown.
+    /// Only the page-cache contract uses the marker. The other contracts distrust the page cache
+    /// after every unclean shutdown.
     pub(super) fn ensure_sync_marker<M>(&mut self, ops: &mut Vec<Op<M>>) -> bool {
         self.appender.contract() != Durability::PageCache
             || self.sync_marker.ensure(&self.spec.dir, &mut self.in_flight_ops, ops)
@@ -186,16 +231,18 @@ impl Log {
         if self.sync.is_requested() || self.cover.is_sync_requested(self.offsets.durable()) {
             return true;
         }
+        // Only the writes that no write-ahead log covers need the log's own sync.
+        let needs_own_sync = || {
+            self.cover.has_uncovered(self.offsets.durable()) || self.segments.active().is_truncated
+        };
         if self.appender.contract() != Durability::PageCache {
-            // Only the writes that no write-ahead log covers need the log's own sync.
-            return self.cover.has_uncovered(self.offsets.durable())
-                || self.segments.active().is_truncated;
+            return needs_own_sync();
         }
 
         let messages =
             u64::try_from(self.offsets.written().0 - self.offsets.durable().0).unwrap_or(0);
         let segment = self.segments.active();
-        self.cover.is_sync_demanded(&self.offsets)
+        (self.cover.is_sync_demanded(&self.offsets) && needs_own_sync())
             || messages >= config.flush_messages
             || segment.bytes - segment.synced_bytes >= BACKGROUND_SYNC_BYTES
             || self.sync_deadline().is_some_and(|deadline| now.mono >= deadline)

@@ -18,6 +18,7 @@ use crate::log::Log;
 use crate::log::append::storage::Storage;
 use crate::log::txn_index::AbortedTxn;
 use crate::segment::SNAPSHOT_SUFFIX;
+use crate::segment::age::SegmentTimes;
 
 /// The local data from an offset on.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +54,7 @@ pub struct UploadSource {
 
 impl Log {
     /// Describes the local data from `offset` on. The log must be running.
-    pub fn backlog(&self, now: Now, offset: Offset) -> Backlog {
+    pub fn backlog(&self, offset: Offset) -> Backlog {
         let index = self.segments.index_of(offset);
         let segment = &self.segments[index];
         let segment_end = self.segment_end(index);
@@ -62,7 +63,7 @@ impl Log {
 
         Backlog {
             segment_end,
-            newest_ms: segment.newest_ms(now.wall.0),
+            newest_ms: segment.times().newest_ms(),
             segment_bytes: segment.bytes * u64::from(remaining) / u64::from(offset_count.max(1)),
             later_segments: self.segments.active_index() - index,
             later_bytes: self.segments.bytes_from(index + 1),
@@ -135,8 +136,9 @@ impl Log {
         }
         let tier = config.tier?;
 
-        // A timestamp in the future must not keep an uploaded segment on the disk.
-        let expired = self.expired_count(now, tier.local_retention_ms, now.wall.0, ops);
+        // The records stay readable, so their local copies need no time of grace.
+        let expired =
+            self.expired_count(now, tier.local_retention_ms, SegmentTimes::is_older_than, ops);
         let count = expired.max(self.oversize_count(tier.local_retention_bytes));
         let evicted = self.pending_offload().map(|offload| offload.end.min(self.high_watermark()));
         count.checked_sub(1).map(|last| self.segment_end(last)).max(evicted)

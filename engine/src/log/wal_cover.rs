@@ -35,7 +35,12 @@ impl Log {
 
     /// Returns whether the log would pass its writes to a write-ahead log.
     pub fn wants_wal(&self) -> bool {
-        self.cover.is_offered() && self.appender.contract() == Durability::GroupCommit
+        let needs_syncs = match self.appender.contract() {
+            Durability::PageCache => self.cover.has_frequent_demands(),
+            Durability::GroupCommit => true,
+            Durability::EveryBatch => false,
+        };
+        needs_syncs && self.cover.is_offered()
     }
 
     /// Returns whether batches that are queued or being written may soon go to the WAL.
@@ -86,7 +91,10 @@ impl Log {
             // The rejected batches are only in memory, so the next turn writes them to the segment.
             WalResponse::Refused(end) if is_awaiting_wal && end > written => self.held.on_refused(),
             WalResponse::Safe(end) => self.cover.on_confirmed(end.min(written)),
-            WalResponse::Refused(end) => self.cover.on_refused(end.min(written)),
+            WalResponse::Refused(end) => {
+                self.cover.on_refused(end.min(written));
+                self.sync.mark_data_dirty(now.mono);
+            }
             WalResponse::Voided(_) if !self.cover.is_voiding() => {}
             WalResponse::Voided(Ok(())) => self.cover.on_voided(),
             WalResponse::Voided(Err(error)) => {
@@ -118,6 +126,8 @@ impl Log {
     /// Returns whether the rules currently allow a write to go to the WAL.
     pub(super) fn may_use_wal(&self) -> bool {
         self.wants_wal()
+            && (self.appender.contract() != Durability::PageCache
+                || self.cover.is_demand_unmet(&self.offsets))
             && self.is_running()
             && self.sync.needs_only_data_sync()
             && !self.deletions.is_in_flight()

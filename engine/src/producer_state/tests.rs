@@ -184,8 +184,8 @@ fn idle_producers_expire_by_their_last_timestamp_unless_in_a_transaction() {
     let open = transactional(batch(3, 0, 0, 1));
     log.produce(BatchHeader { max_timestamp: 100, ..open }).expect("new");
 
-    assert_eq!(log.state.expire(WallMs(299), 200), 0);
-    assert_eq!(log.state.expire(WallMs(300), 200), 1);
+    assert_eq!(log.state.expire(|timestamp, _| timestamp >= 100), 0);
+    assert_eq!(log.state.expire(|timestamp, _| timestamp > 100), 1);
     assert!(log.state.entry(ProducerId(1)).is_none());
     assert_eq!(log.state.len(), 2);
 }

@@ -121,6 +121,8 @@ fn retention_reads_only_the_end_of_each_time_index() {
     let mut rig = filled(4);
     reopen(&mut rig);
 
+    // A segment stays for a day after its last append.
+    rig.run_for_ms(86_400_001);
     let retention_ms = Some(rig.world.now().wall.0.abs_diff(time_of(10_000) + 5_000_000));
     rig.log.update_config(LogConfig { retention_ms, ..large_indexes() }.into());
     rig.enforce_retention();

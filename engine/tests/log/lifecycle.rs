@@ -19,10 +19,57 @@ const DAY: u64 = 86_400_000;
 const FOREIGN: &str = "version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ";
 
 #[test]
+fn timestamps_that_lie_far_apart_cause_few_rolls() {
+    const YEAR: i64 = 365 * DAY.cast_signed();
+    let ascending = |index: i64| START - (500 - index) * YEAR / 50;
+    let mixed = |index: i64| START + (index % 3 - 1) * index * YEAR / 50;
+
+    for timestamp_of in [ascending, mixed] {
+        let mut rig = Rig::new(LogConfig::default());
+        for index in 0..500 {
+            rig.append(&batch(1, 100, timestamp_of(index))).unwrap();
+        }
+        assert!(rig.log.segment_count() <= 4, "{}", rig.log.segment_count());
+        let span_ms = rig.log.active_age(rig.world.now()).unwrap().span_ms;
+        assert!(span_ms < 60_000, "compression would close the segment after {span_ms} ms");
+    }
+}
+
+#[test]
+fn a_segment_expires_by_its_last_append_if_its_timestamps_are_wrong() {
+    for (skew_days, kept_days) in [(-10, 1), (1_000, 7)] {
+        let mut rig = Rig::new(LogConfig::default());
+        rig.append(&batch(1, 100, START + skew_days * DAY.cast_signed())).unwrap();
+
+        rig.run_for_ms(kept_days * DAY - 1_000);
+        rig.enforce_retention();
+        assert_eq!(rig.log.log_start_offset(), Offset(0), "{skew_days}");
+
+        rig.run_for_ms(2_000);
+        rig.enforce_retention();
+        assert_eq!(rig.log.log_start_offset(), Offset(1), "{skew_days}");
+    }
+}
+
+#[test]
+fn a_requested_start_survives_a_crash_without_a_checkpoint() {
+    for crash in [Rig::kill, Rig::lose_power] {
+        let mut rig = Rig::new(LogConfig::default());
+        rig.append(&batch(10, 100, START)).unwrap();
+        rig.advance_log_start(7).unwrap();
+        assert_eq!(rig.log.stored_start_offset(), Offset(7));
+
+        crash(&mut rig);
+        assert_eq!(rig.reopen(Opening::default()).log_start, Offset(7));
+    }
+}
+
+#[test]
 fn retention_by_time_removes_sealed_segments_and_finally_the_active_one() {
     let mut rig = Rig::new(LogConfig { retention_ms: Some(DAY), ..small_segments() });
     for index in 0..40 {
         rig.append(&batch(2, 100, START + index * 1000)).unwrap();
+        rig.run_for_ms(1000);
     }
 
     let count = rig.log.segment_count();
@@ -30,7 +77,7 @@ fn retention_by_time_removes_sealed_segments_and_finally_the_active_one() {
     assert_eq!(rig.log.segment_count(), count, "nothing is old");
 
     // This expires the first 20 batches, which end at offset 40.
-    rig.run_for_ms(DAY + 20_000);
+    rig.run_for_ms(DAY - 20_000);
     rig.enforce_retention();
     let start = rig.log.log_start_offset();
     assert!(start > Offset(0) && start <= Offset(40), "{start}");

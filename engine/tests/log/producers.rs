@@ -29,6 +29,17 @@ fn retry_is_a_duplicate_after_many_other_producers_and_after_a_restart() {
 }
 
 #[test]
+fn an_active_producer_with_old_timestamps_does_not_expire() {
+    let mut rig = Rig::new(LogConfig::default());
+    rig.run_for_ms(10 * rig.log.spec().config.producer_id_expiration_ms);
+    rig.append(&idempotent_batch(1, 0)).unwrap();
+
+    assert_eq!(rig.log.expire_producers(rig.world.now()), 0);
+    assert_eq!(rig.append(&idempotent_batch(1, 0)), Ok(Offset(0)), "the retry is recognized");
+    assert_eq!(rig.log.expire_producers(rig.world.now()), 1);
+}
+
+#[test]
 fn at_the_limit_only_new_producers_are_refused_until_others_expire() {
     let config =
         LogConfig { producers_max: 2, producer_id_expiration_ms: 1, ..LogConfig::default() };
@@ -43,6 +54,7 @@ fn at_the_limit_only_new_producers_are_refused_until_others_expire() {
     assert_eq!(rig.append(&idempotent_batch(1, 1)), Ok(Offset(2)));
     assert_eq!(rig.append(&batch(1, 1, TIMESTAMP)), Ok(Offset(3)));
 
+    rig.run_for_ms(1);
     assert_eq!(rig.log.expire_producers(rig.world.now()), 2);
     assert!(rig.append(&idempotent_batch(3, 1)).is_err(), "the refused batch must come first");
     assert_eq!(rig.append(&idempotent_batch(3, 0)), Ok(Offset(4)));

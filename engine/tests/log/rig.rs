@@ -603,7 +603,8 @@ pub(crate) fn producer_batch(
     for index in 0..records {
         builder.append(timestamp + index as i64, None, Some(&vec![b'x'; value_bytes]), &[]);
     }
-    validated(&builder.build().expect("no codec, no failure"), &ValidationRules::default())
+    let rules = ValidationRules { timestamp_after_max_ms: i64::MAX, ..ValidationRules::default() };
+    validated(&builder.build().expect("no codec, no failure"), &rules)
 }
 
 pub(crate) fn validated(bytes: &Bytes, rules: &ValidationRules) -> ValidatedBatch {

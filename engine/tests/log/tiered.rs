@@ -119,7 +119,7 @@ fn a_start_marker_replaces_the_one_from_before_a_restart() {
     rig.reopen(Opening { is_clean: true, checkpoint: Some(checkpoint), ..Opening::default() });
 
     rig.advance_log_start(119).unwrap();
-    assert_eq!(rig.names_ending_with(".start"), [rig.segment_names()[0].replace(".log", ".start")]);
+    assert_eq!(rig.names_ending_with(".start"), ["00000000000000000119.start"]);
 }
 
 #[test]

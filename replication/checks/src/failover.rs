@@ -27,17 +27,18 @@ checks! {
         "A key store or trust store on disk differs from the one in use.",
         "Wait 20 seconds. If the node has refused the file, its log says why.";
     DefaultSingleReplica "default-single-replica" Warning Client,
-        "New topics get one replica by default, although the cluster has three or more nodes.",
-        "Set default.replication.factor=3 on every node, and restart them one at a time.";
+        "New topics get one replica, although the cluster has three or more nodes.",
+        "Remove default.replication.factor from every node, and restart them one at a time. Set it to \
+         3 while Apache Kafka or an earlier version runs on any node.";
     DefaultMinIsr "default-min-isr" Warning Client,
-        "min.insync.replicas is 1 by default, so acks=all may be acknowledged with a single copy.",
+        "min.insync.replicas is 1 for new topics, so acks=all may be acknowledged with a single copy.",
         "Give the topics three replicas, and run `millrace config set --broker all \
          min.insync.replicas=2`.";
     SettingsDiffer "settings-differ" Warning Node,
-        "Brokers differ in a setting, so a new leader could refuse or delete what the present one \
-         accepts.",
-        "Give the setting one value on every node, in a rolling restart or with `millrace config \
-         set --broker all`.";
+        "Brokers differ in a setting, so some node's value does not apply, or a new leader could \
+         refuse what the present one accepts.",
+        "Give the setting one value on every node, in a rolling restart or, if it is dynamic, with \
+         `millrace config set --broker all`.";
     InternalTopicNoSpare "internal-topic-no-spare" Warning Node,
         "An internal topic would be created without a spare replica, so the loss of a node would \
          stop groups or transactions.",

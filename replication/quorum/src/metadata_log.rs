@@ -20,8 +20,8 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use millrace_engine::{
-    AppendError, LeaderEpoch, Log, LogConfig, LogEvent, Offset, ProducerRules, ReadOutcome,
-    ReadRequest, ValidatedBatch,
+    AppendError, DeletionCause, LeaderEpoch, Log, LogConfig, LogEvent, Offset, ProducerRules,
+    ReadOutcome, ReadRequest, ValidatedBatch,
 };
 use millrace_io::deadlines::earliest;
 use millrace_io::{Completion, IoError, Mono, Now, Op, Token};
@@ -384,7 +384,7 @@ impl MetadataLog {
         }
 
         // Only whole segments are deleted. The remainder is deleted after the next snapshot.
-        let _ = self.log.advance_log_start(now, Offset(id.offset), ops);
+        let _ = self.log.delete_records(now, Offset(id.offset), DeletionCause::Snapshot, ops);
         // Earlier offsets are no longer served, so followers that fetch them need the snapshot.
         self.quorum.on_log_start(id);
     }
@@ -441,6 +441,8 @@ impl MetadataLog {
                 | LogEvent::Wrote { .. }
                 | LogEvent::Held { .. }
                 | LogEvent::Void
+                | LogEvent::WalWanted
+                | LogEvent::StartStored
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Closed
                 | LogEvent::TxnIndexCorrupt { .. }

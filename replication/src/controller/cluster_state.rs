@@ -15,17 +15,18 @@ use super::features::{ELR_VERSION, MIN_ISR};
 use super::health::{HealthReports, SlowReports};
 use super::recovery::Reports;
 use super::replica_index::ReplicaIndex;
+use crate::defaults::MinIsr;
 use crate::image::{
     BrokerRegistration, Image, ImageDelta, ImageDraft, Partition, ReplayError, Topic,
 };
 use crate::record::Record;
 use crate::types::BrokerId;
 
-/// This node's static defaults, used when neither the topic nor the cluster overrides them.
+/// The defaults of the brokers' files, used when neither the topic nor the cluster overrides them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaRules {
     /// The default for `min.insync.replicas`.
-    pub min_isr: i32,
+    pub min_isr: MinIsr,
     /// The default for `unclean.leader.election.enable`.
     pub unclean_election: bool,
 }
@@ -149,6 +150,11 @@ impl ClusterState {
         }
     }
 
+    /// Replaces the defaults, because the brokers have declared others.
+    pub const fn set_rules(&mut self, rules: ReplicaRules) {
+        self.rules = rules;
+    }
+
     /// Returns the effective ISR and election settings of a topic.
     pub(super) fn topic_rules(&self, topic: &str) -> TopicRules {
         let setting = |name: &str| {
@@ -160,8 +166,7 @@ impl ClusterState {
         let min_isr = setting(MIN_ISR).and_then(|value| value.parse().ok());
         let unclean = setting("unclean.leader.election.enable");
         TopicRules {
-            // Validation rejects a negative value, so only a foreign log could have one.
-            min_isr: usize::try_from(min_isr.unwrap_or(self.rules.min_isr)).unwrap_or(1),
+            min_isr: min_isr.map_or(self.rules.min_isr, MinIsr::Fixed),
             unclean_election: unclean
                 .map_or(self.rules.unclean_election, |value| value.eq_ignore_ascii_case("true")),
             has_elr: self.image.feature_level(ELR_VERSION) > 0,
@@ -203,7 +208,7 @@ impl ClusterState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TopicRules {
     /// The topic's `min.insync.replicas`. It is capped at a partition's replica count when used.
-    pub(super) min_isr: usize,
+    pub(super) min_isr: MinIsr,
     /// Whether a replica that lacks committed records may be elected instead of waiting for one
     /// that has them.
     pub(super) unclean_election: bool,

@@ -162,7 +162,7 @@ fn check_min_isr(image: &Image, request: &AlterResource) -> Result<(), Refusal> 
 /// ELR members have all committed records only because nothing is committed while the ISR is below
 /// the minimum. With a different minimum, records may be committed without them. Source: KIP-966,
 /// whose ClearElr record also clears leaderless partitions that are waiting for an ELR member.
-fn clear_eligible_leaders(image: &Image, records: &[Record]) -> Vec<Record> {
+pub(super) fn clear_eligible_leaders(image: &Image, records: &[Record]) -> Vec<Record> {
     let is_min_isr = |record: &&ConfigRecord| record.name == MIN_ISR;
     let changed = records
         .iter()

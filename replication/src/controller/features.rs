@@ -83,8 +83,12 @@ pub fn feature_level(image: &Image, name: &str) -> i16 {
 ///
 /// - `formatted`: the bootstrap records from `kafka-storage format`. Without them, Millrace's
 ///   default levels are used.
-/// - `min_isr`: this broker's `min.insync.replicas`.
-pub fn bootstrap(image: &Image, formatted: Option<Vec<Record>>, min_isr: &str) -> Vec<Record> {
+/// - `min_isr`: this broker's `min.insync.replicas`, if it is set.
+pub fn bootstrap(
+    image: &Image,
+    formatted: Option<Vec<Record>>,
+    min_isr: Option<&str>,
+) -> Vec<Record> {
     if image.feature_level(METADATA_VERSION) > 0 {
         return Vec::new();
     }
@@ -102,7 +106,7 @@ pub fn bootstrap(image: &Image, formatted: Option<Vec<Record>>, min_isr: &str) -
     let has_elr = records.iter().any(|record| {
         matches!(record, Record::FeatureLevel(feature) if feature.name == ELR_VERSION && feature.feature_level > 0)
     });
-    if has_elr {
+    if has_elr && let Some(min_isr) = min_isr {
         records.extend(elr_records(image, min_isr));
     }
     records
@@ -239,15 +243,19 @@ pub(super) fn level_record(name: &str, feature_level: i16) -> Record {
     Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
 }
 
-/// Returns the records that make `min_isr` the `min.insync.replicas` of all brokers, if several
-/// brokers use eligible leader replicas and have no common value. Formatting stores one, but a
-/// cluster that grew from a single node was never formatted.
-pub fn plan_common_min_isr(image: &Image, min_isr: impl FnOnce() -> i32) -> Vec<Record> {
+/// Returns the records that store a `min.insync.replicas` for all brokers, if several of them use
+/// eligible leader replicas and could otherwise apply different values. `min_isr` returns the
+/// value of the brokers' settings, unless the default rule applies to all of them.
+pub fn plan_common_min_isr(image: &Image, min_isr: impl FnOnce() -> Option<usize>) -> Vec<Record> {
     let is_stored = image.cluster_config().is_some_and(|overrides| overrides.contains_key(MIN_ISR));
     if is_stored || image.feature_level(ELR_VERSION) == 0 || image.brokers().nth(1).is_none() {
         return Vec::new();
     }
-    elr_records(image, &min_isr().to_string())
+    let Some(min_isr) = min_isr() else { return Vec::new() };
+
+    let mut records = elr_records(image, &min_isr.to_string());
+    records.extend(super::configs::clear_eligible_leaders(image, &records));
+    records
 }
 
 /// Returns the records that set a cluster-wide `min.insync.replicas` and remove per-broker values.

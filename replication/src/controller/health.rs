@@ -140,7 +140,7 @@ impl ClusterState {
         partitions.all(|(topic, partition)| {
             partition.replicas.len() == 1
                 || !partition.isr.contains(&broker)
-                || partition.isr.len() > self.topic_rules(&topic.name).min_isr.max(2)
+                || partition.isr.len() > self.topic_rules(&topic.name).min_isr.of(partition).max(2)
         })
     }
 
@@ -176,7 +176,12 @@ pub fn plan_slow_handover(state: &ClusterState, broker: BrokerId) -> Vec<Record>
 
         partition.leader == broker
             && replicas.clone().all(|id| id == broker || is_fit(id))
-            && can_spare(replicas, &partition.isr, broker, state.topic_rules(&topic.name).min_isr)
+            && can_spare(
+                replicas,
+                &partition.isr,
+                broker,
+                state.topic_rules(&topic.name).min_isr.of(partition),
+            )
     };
 
     if !state.replicas.leads(broker) {

@@ -208,7 +208,8 @@ impl<'a> PartitionPlan<'a> {
     /// Returns the replicas outside the ISR that have all committed records. Such replicas exist
     /// only while the ISR is below `min.insync.replicas`, because nothing is committed then.
     fn eligible_leaders(&self) -> Vec<BrokerId> {
-        let min_isr = self.rules.min_isr.min(self.replicas.len());
+        let settled = self.replicas.len().saturating_sub(self.adding.len());
+        let min_isr = self.rules.min_isr.with_replicas(settled).min(self.replicas.len());
         // The last ISR member may have crashed before ELR was enabled.
         let is_suspect = self.state.is_suspect(self.topic, self.old);
         if !self.rules.has_elr || self.isr.len() >= min_isr || is_suspect {

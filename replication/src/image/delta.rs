@@ -21,7 +21,8 @@ pub struct ImageDelta {
     pub changed_partitions: Vec<(Arc<Topic>, i32)>,
     /// Resources whose overrides changed, those of deleted topics included.
     pub configs: Vec<ConfigResource>,
-    /// Whether a dynamic broker setting changed. The marks of deleted tier data do not count.
+    /// Whether a dynamic broker setting changed, or a default that the brokers share. The marks of
+    /// deleted tier data do not count.
     pub broker_settings_changed: bool,
     /// Whether any broker registration changed.
     pub brokers_changed: bool,
@@ -96,6 +97,8 @@ impl ImageDelta {
         };
         delta.broker_settings_changed = touched.has_broker_setting
             && delta.configs.iter().any(|resource| resource.kind == ResourceType::Broker);
+        delta.broker_settings_changed |= (delta.brokers_changed || delta.features_changed)
+            && crate::defaults::have_changed(old, new);
 
         for &id in touched.acls.iter().filter(|id| old.acls.get(**id) != new.acls.get(**id)) {
             delta.deleted_acls.extend(old.acls.get(id).cloned());

@@ -111,6 +111,11 @@ impl Partition {
         self.replicas.iter().filter(|id| !self.removing_replicas.contains(id)).count()
     }
 
+    /// Returns the number of replicas, excluding those that a reassignment is adding.
+    pub const fn settled_replica_count(&self) -> usize {
+        self.replicas.len().saturating_sub(self.adding_replicas.len())
+    }
+
     /// Whether a reassignment is in progress.
     pub const fn is_reassigning(&self) -> bool {
         !self.adding_replicas.is_empty() || !self.removing_replicas.is_empty()

@@ -95,7 +95,7 @@ mod tests {
 
     fn one_broker() -> Image {
         let empty = Image::empty();
-        let image = replay(&empty, &bootstrap(&empty, None, "1"));
+        let image = replay(&empty, &bootstrap(&empty, None, Some("1")));
         let request = BrokerRegistrationRequest {
             id: BrokerId(1),
             incarnation_id: Uuid(9),
@@ -507,7 +507,7 @@ mod tests {
     }
 
     fn new_cluster() -> Image {
-        replay(&Image::empty(), &bootstrap(&Image::empty(), None, "1"))
+        replay(&Image::empty(), &bootstrap(&Image::empty(), None, Some("1")))
     }
 
     fn update_all(image: &Image, updates: &[FeatureUpdate]) -> Result<FeatureDecision, Refusal> {
@@ -680,13 +680,13 @@ mod tests {
         };
         let formatted =
             vec![level(METADATA_VERSION, 24), level("eligible.leader.replicas.version", 1)];
-        let records = bootstrap(&Image::empty(), Some(formatted), "2");
+        let records = bootstrap(&Image::empty(), Some(formatted), Some("2"));
         let image = replay(&Image::empty(), &records);
 
         assert_eq!(image.feature_level(METADATA_VERSION), 24);
         assert_eq!(image.feature_level(GROUP_VERSION), 0, "the bootstrap records omit it");
         assert_eq!(image.cluster_config().unwrap()["min.insync.replicas"], "2");
-        assert!(bootstrap(&image, Some(Vec::new()), "1").is_empty(), "it has begun");
+        assert!(bootstrap(&image, Some(Vec::new()), Some("1")).is_empty(), "it has begun");
 
         assert!(check_metadata_version(33).is_ok());
         assert!(check_metadata_version(34).unwrap_err().to_string().contains("newer"));

@@ -224,7 +224,7 @@ fn a_snapshot_of_kafkas_state_restores_to_the_same_image() {
             .map(|bytes| Record::decode(&bytes).expect("the golden records are valid and complete"))
             .collect();
         assert_eq!(again, records);
-        assert!(controller::bootstrap(&image, None, "1").is_empty());
+        assert!(controller::bootstrap(&image, None, Some("1")).is_empty());
         assert!(image.config(&ConfigResource::topic("gone")).is_none());
     }
 }

@@ -60,19 +60,28 @@ pub(super) fn change<'a>(analysis: &'a Value, name: &str) -> &'a Value {
 #[test]
 fn the_compressed_logs_preset_compresses_segments_without_merging() {
     let created = CliBroker::start().query("topic create a --preset compressed-logs");
-    assert_eq!(created["configs"], json!({ "millrace.segment.compression": "zstd" }));
+    assert_eq!(
+        created["configs"],
+        json!({ "message.timestamp.type": "LogAppendTime", "millrace.segment.compression": "zstd" })
+    );
 }
 
 #[test]
 fn the_logs_preset_prints_its_settings_and_config_overrides_them() {
     let broker = CliBroker::start();
     let printed = broker.ok(&["topic", "create", "a", "--preset=logs"], b"");
-    assert!(printed.contains("compression.type=zstd millrace.merge.ms=100"), "{printed}");
+    let settings =
+        "compression.type=zstd message.timestamp.type=LogAppendTime millrace.merge.ms=100";
+    assert!(printed.contains(settings), "{printed}");
 
     let created = broker.query("topic create b --preset logs --config compression.type=lz4");
     assert_eq!(
         created["configs"],
-        json!({ "compression.type": "lz4", "millrace.merge.ms": "100" })
+        json!({
+            "compression.type": "lz4",
+            "message.timestamp.type": "LogAppendTime",
+            "millrace.merge.ms": "100",
+        })
     );
     assert_eq!(broker.query("topic describe b")[0]["configs"], created["configs"]);
 
@@ -92,10 +101,10 @@ fn predicted_sizes_are_within_a_fifth_of_the_stored_sizes() {
         ("lz4", 4, "-c compression.type=lz4"),
         ("zstd", 4, "-c compression.type=zstd"),
         ("gzip", 4, "-c compression.type=gzip"),
-        ("merge-lz4", 4, "--preset logs -c compression.type=lz4"),
-        ("merge-zstd", 4, "--preset logs"),
-        ("merge-gzip", 4, "--preset logs -c compression.type=gzip"),
-        ("fewer-partitions", 1, "--preset logs"),
+        ("merge-lz4", 4, "-c millrace.merge.ms=100 -c compression.type=lz4"),
+        ("merge-zstd", 4, "-c millrace.merge.ms=100 -c compression.type=zstd"),
+        ("merge-gzip", 4, "-c millrace.merge.ms=100 -c compression.type=gzip"),
+        ("fewer-partitions", 1, "-c millrace.merge.ms=100 -c compression.type=zstd"),
     ];
     let broker = start();
     for (name, partitions, options) in topics {
@@ -164,7 +173,8 @@ fn merging_is_predicted_from_timestamps_in_whole_seconds() {
     const LINES: u32 = AGENTS * 150;
     let broker = start();
     broker.query(&format!("topic create plain -p {PARTITIONS}"));
-    broker.query(&format!("topic create merged -p {PARTITIONS} --preset logs"));
+    let merging = "--preset logs -c message.timestamp.type=CreateTime";
+    broker.query(&format!("topic create merged -p {PARTITIONS} {merging}"));
 
     let mut random = Random::new(1);
     let mut agents: Vec<_> = (0..AGENTS).map(|_| broker.connect()).collect();

@@ -34,6 +34,29 @@ fn a_development_broker_says_how_to_connect_and_leaves_no_data() {
 }
 
 #[test]
+fn a_development_broker_uses_the_page_cache_unless_the_user_chooses_a_contract() {
+    let contract = |arguments: &[&str], variable: Option<&str>| {
+        let mut command = Command::new(MILLRACE);
+        command.args(["dev", "--listen=127.0.0.1:0", "--admin=127.0.0.1:0"]).args(arguments);
+        command.envs(variable.map(|value| ("KAFKA_MILLRACE_DURABILITY", value)));
+        let mut broker = Process { child: command.stdout(Stdio::piped()).spawn().unwrap() };
+        let mut lines = BufReader::new(broker.child.stdout.take().unwrap()).lines();
+        let address = lines.next().unwrap().unwrap().rsplit('=').next().unwrap().to_owned();
+
+        let name = "millrace.durability";
+        let described =
+            run(&["config", "describe", "--broker=1", name, "--json", "-b", &address], b"");
+        broker.signal("INT");
+        broker.wait();
+        serde_json::from_slice::<serde_json::Value>(&described.stdout).unwrap()[0]["value"].clone()
+    };
+
+    assert_eq!(contract(&[], None), "page-cache");
+    assert_eq!(contract(&["--set=millrace.durability=auto"], None), "auto");
+    assert_eq!(contract(&[], Some("group-commit")), "group-commit");
+}
+
+#[test]
 fn a_development_broker_leaves_no_data_after_a_hangup() {
     // The tests themselves may run under `nohup`.
     let mut command = Command::new("env");

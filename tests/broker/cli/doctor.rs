@@ -23,11 +23,9 @@ fn await_findings(broker: &CliBroker, checks: &[&str]) {
 #[test]
 fn doctor_follows_a_cluster_that_loses_its_nodes() {
     let [mut first, mut second, mut third] = CliBroker::cluster(&[]);
-    first.query("topic create t -p 3 --replication-factor 3");
+    first.query("topic create t -p 3");
     first.query("doctor --wait 60");
-    assert_eq!(first.findings(""), ["default-single-replica", "default-min-isr"]);
-    first.query("config set --broker all min.insync.replicas=2");
-    wait_until("the advice has helped", || first.findings("") == ["default-single-replica"]);
+    assert_eq!(first.findings(""), [""; 0]);
     assert_eq!(first.query("doctor --wait 60")["survives_node_loss"], true);
 
     third.end("KILL");
@@ -58,6 +56,21 @@ fn doctor_follows_a_cluster_that_loses_its_nodes() {
     third.start_again();
     let output = waiting.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stdout));
+}
+
+#[test]
+fn doctor_warns_of_settings_that_give_new_topics_one_copy() {
+    let settings = ["--set=default.replication.factor=1", "--set=min.insync.replicas=1"];
+    let [first, _second, _third] = CliBroker::cluster(&settings);
+    first.query("topic create t --replication-factor 3");
+
+    first.query("doctor --wait 60");
+    assert_eq!(first.findings(""), ["default-single-replica", "default-min-isr"]);
+
+    first.query("config set --broker all min.insync.replicas=2");
+    wait_until("the advice has helped", || {
+        !first.findings("").contains(&"default-min-isr".to_owned())
+    });
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn send_refused_frame(broker: &CliBroker, version: u8, body: &[u8]) {
 #[test]
 fn every_final_rejection_names_its_topic_client_and_cause() {
     let broker = start();
-    broker.query("topic create ahead");
+    broker.query("topic create ahead --config message.timestamp.after.max.ms=3600000");
     broker.query("topic create large --config max.message.bytes=100");
     broker.query("topic create keyed --config cleanup.policy=compact");
     broker.query("topic create silent --config cleanup.policy=compact");
@@ -206,6 +206,16 @@ fn write_at(broker: &CliBroker, topic: &str, timestamps: &[i64]) {
         .map(|ms| json!({ "value": format!("Line {ms}"), "timestamp": ms }).to_string());
     let input = lines.collect::<Vec<_>>().join("\n");
     broker.ok(&["produce", topic, "--input-format", "json"], input.as_bytes());
+}
+
+#[test]
+fn a_future_timestamp_prevents_the_prediction_that_retention_deletes_nothing() {
+    let broker = CliBroker::start();
+    write_at(&broker, "t", &[now_ms() + 7_200_000]);
+
+    let output = broker.run(&["topic", "alter", "t", "--set", "retention.ms=1"], b"");
+    let warning = text(&output.stderr);
+    assert!(warning.contains("their number was not checked"), "{warning}");
 }
 
 #[test]

@@ -65,6 +65,21 @@ fn a_throttled_move_is_listed_and_cancelled() {
 }
 
 #[test]
+fn the_default_min_isr_follows_a_topic_that_gives_up_its_replicas() {
+    let [first, _second, _third] = CliBroker::cluster(&[]);
+    let min_isr =
+        || first.query("config describe --topic t min.insync.replicas")[0]["value"].clone();
+    first.query("topic create t");
+    first.ok(&["produce", "t"], b"first\n");
+    assert_eq!(min_isr(), "2");
+
+    first.query("topic alter t --replication-factor 1 --execute");
+    wait_until("one replica is enough", || min_isr() == "1");
+    first.ok(&["produce", "t"], b"second\n");
+    assert_eq!(first.ok(&["consume", "t"], b""), "first\nsecond\n");
+}
+
+#[test]
 fn replicas_and_leaders_change_on_request() {
     let [first, mut second, mut third] = CliBroker::cluster(&[]);
     first.query("topic create t --replication-factor 1");

@@ -38,7 +38,7 @@ impl Fault {
             Self::Setting { node, line: "num.partitions=2" },
             Self::Setting { node, line: "log.retention.ms=604800000" },
             Self::Setting { node, line: "super.users=User:shipper;User:node;User:admin" },
-            Self::CommonSetting { line: "message.max.bytes=3000000" },
+            Self::Setting { node, line: "message.max.bytes=3000000" },
             Self::Edit { node, line: "log.segment.bytes=50000000" },
         ];
         pick(random, &choices)
@@ -48,11 +48,7 @@ impl Fault {
     pub(super) fn harmful(kind: u64, random: &mut Random) -> Option<Self> {
         let node = any_node(random);
         let to = (node + pick(random, &[1, 2])) % NODES;
-        let sizes = [
-            "message.max.bytes=5000000",
-            "message.max.bytes=500000",
-            "socket.request.max.bytes=500000",
-        ];
+        let sizes = ["message.max.bytes=500000", "socket.request.max.bytes=500000"];
         let rules = [
             "log.message.timestamp.before.max.ms=60000",
             "auto.create.topics.enable=false",

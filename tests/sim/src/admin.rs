@@ -78,22 +78,12 @@ pub struct Admin {
     wake: u64,
     /// Whether the task was sent before.
     is_repeat: bool,
-    /// The number of broker crashes when the task was sent.
-    crashes: u32,
 }
 
 impl Admin {
     /// Creates an administrator with its initial tasks.
     pub fn new(tasks: Vec<Task>, rng: Rng) -> Self {
-        Self {
-            rng,
-            link: None,
-            tasks: tasks.into(),
-            in_flight: None,
-            wake: 0,
-            is_repeat: false,
-            crashes: 0,
-        }
+        Self { rng, link: None, tasks: tasks.into(), in_flight: None, wake: 0, is_repeat: false }
     }
 
     /// Returns when the client is next due to act.
@@ -169,8 +159,6 @@ impl Admin {
         {
             let expected = self.send(world, oracle, &task);
             self.in_flight = Some(expected);
-            // The crash count identifies the broker process that gets the request.
-            self.crashes = oracle.crashes;
         }
     }
 
@@ -234,14 +222,12 @@ impl Admin {
                 oracle.on_delete_requested(*tp, *offset);
                 link.send(world, &delete_records_request(oracle, *tp, *offset), 2);
                 // Producers may write more while the response is in flight.
-                return vec![(*tp, oracle.partition(*tp).acked_end())];
+                return vec![(*tp, oracle.visible_end(*tp))];
             }
             Task::ListEnds => {
                 let topic_partitions = oracle.topic_partitions();
-                let expected = topic_partitions
-                    .iter()
-                    .map(|&tp| (tp, oracle.partition(tp).acked_end()))
-                    .collect();
+                let expected =
+                    topic_partitions.iter().map(|&tp| (tp, oracle.visible_end(tp))).collect();
                 link.send(world, &list_offsets(oracle, &topic_partitions, LATEST), 5);
                 return expected;
             }
@@ -338,13 +324,13 @@ impl Admin {
                         let low = result.low_watermark;
                         return Err(format!("{tp:?}: deleted to {low}, not {offset}"));
                     }
-                    oracle.on_deleted(*tp, result.low_watermark, self.crashes);
+                    oracle.on_deleted(*tp, result.low_watermark);
                 } else if is_transient(error) {
                     next_task = Some(task.clone());
                 } else if error == ErrorCode::OffsetOutOfRange
                     && expected.iter().any(|(_, acked_end)| *offset > *acked_end)
                 {
-                    // A power loss took those records meanwhile.
+                    // A power loss took those records meanwhile, or they are not visible yet.
                 } else if !oracle.topics[tp.topic].is_being_deleted {
                     return Err(format!("{tp:?}: deleting to {offset}: {}", error.name()));
                 }
@@ -491,8 +477,8 @@ fn check_offsets(
     Ok(())
 }
 
-/// Reports the log ends after a power loss to the oracle, and returns those of `page-cache`
-/// topics, which may have lost records. Returns `None` if an end is not available yet.
+/// Reports the log ends after a power loss to the oracle, and returns those of the
+/// topics that may have lost records. Returns `None` if an end is not available yet.
 fn apply_inspection(
     oracle: &mut Oracle,
     expected: &[(TopicPartition, i64)],
@@ -506,15 +492,6 @@ fn apply_inspection(
         }
     }
 
-    ends.retain(|&(tp, end)| match oracle.topics[tp.topic].contract {
-        Contract::Durable => {
-            oracle.on_end(tp, end);
-            false
-        }
-        Contract::PageCache => {
-            oracle.on_loss(tp, end);
-            true
-        }
-    });
+    ends.retain(|&(tp, end)| oracle.on_power_loss(tp, end));
     Ok(Some(AdminResult::Inspected(ends)))
 }

@@ -17,10 +17,12 @@ mod controller;
 pub mod cost;
 pub mod disaster;
 mod disks;
+pub mod divergence;
 pub mod exhaustion;
 mod faults;
 pub mod gaps;
 pub mod links;
+mod losses;
 pub mod mirror;
 mod network;
 mod node;
@@ -46,6 +48,7 @@ use millrace_replication::Image;
 use millrace_world::{Next, Rng};
 
 use crate::link::Socket;
+use crate::oracle::Contract;
 use crate::outcome::Outcome;
 use crate::plan;
 use crate::transactional::{Profile, Transactional};
@@ -159,7 +162,11 @@ impl Cluster {
             self.begin_overload()?;
         }
         if self.terms.has_transactions {
-            let profile = Profile::of_cluster(&mut self.rng, i16::try_from(REPLICAS).expect("few"));
+            let replicas = i16::try_from(self.terms.replicas()).expect("few");
+            let mut profile = Profile::of_cluster(&mut self.rng, replicas);
+            if self.terms.contract == Contract::Auto {
+                profile = profile.with_default_durability();
+            }
             self.transactional =
                 Some(Transactional::new(profile, plan::Plant::None, self.rng.fork()));
         }

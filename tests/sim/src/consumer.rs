@@ -235,7 +235,7 @@ impl Consumer {
             }
 
             // The response's high watermark must cover what is acknowledged by now.
-            cursor.acked_end = oracle.partition(cursor.tp).acked_end();
+            cursor.acked_end = oracle.visible_end(cursor.tp);
             // An incremental fetch omits the partitions whose position has not changed.
             if session.is_some() && cursor.reported == Some(cursor.position) {
                 continue;

@@ -130,7 +130,7 @@ impl Groups {
         Self {
             shared: SharedState { topics, ledgers, plant },
             members: members.collect(),
-            writer: Writer::new(tasks, pause_max, rng.fork()),
+            writer: Writer::new(tasks, profile.durability, pause_max, rng.fork()),
             observer: Observer {
                 rng: rng.fork(),
                 link: None,

@@ -27,7 +27,7 @@ use millrace_net::messages::produce::{
 use millrace_world::{Rng, World};
 
 use crate::link::{Link, error_of};
-use crate::plan::MS;
+use crate::plan::{DURABILITY, MS, has_default_durability};
 
 /// The topic's name.
 const TOPIC: &str = "keyed";
@@ -76,13 +76,15 @@ impl Profile {
         let config = |name: &str, value: String| (name.to_owned(), value);
         let mut configs = vec![
             config("cleanup.policy", "compact".to_owned()),
-            config("millrace.durability", "group-commit".to_owned()),
             config("segment.ms", rng.between(500, 5_000).to_string()),
             config("min.cleanable.dirty.ratio", ["0", "0.1", "0.5"][rng.index(3)].to_owned()),
             config("delete.retention.ms", retention.to_string()),
             config("index.interval.bytes", rng.between(0, 2000).to_string()),
             config("file.delete.delay.ms", rng.between(0, 2000).to_string()),
         ];
+        if !has_default_durability(seed) {
+            configs.push(config(DURABILITY, "group-commit".to_owned()));
+        }
         if rng.chance_per_mille(300) {
             configs.push(config("max.compaction.lag.ms", "1000".to_owned()));
         }

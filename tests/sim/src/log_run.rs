@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_engine::{
-    AppendError, AppendOutcome, Codec, Durability, LeaderEpoch, Log, LogConfig, LogEvent, LogSpec,
-    Offset, Opening, Origin, PartitionCheckpoint, ProducerId, ProducerStamp, ReadError,
+    AppendError, AppendOutcome, Codec, Commit, Durability, LeaderEpoch, Log, LogConfig, LogEvent,
+    LogSpec, Offset, Opening, Origin, PartitionCheckpoint, ProducerId, ProducerStamp, ReadError,
     ReadOutcome, ReadPlan, ReadRequest, ValidatedBatch, ValidationRules, validate,
 };
 use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
@@ -17,7 +17,7 @@ use millrace_world::{Faults, Rng, World, WorldConfig};
 
 use crate::oracle::{Contract, Guarantee, Oracle, TopicPartition};
 use crate::outcome::Outcome;
-use crate::plan::Plant;
+use crate::plan::{Plant, has_default_durability};
 use crate::plant;
 use crate::record::{self, RecordId};
 
@@ -50,10 +50,22 @@ struct Checkpoints {
 struct Writer {
     number: u32,
     id: ProducerId,
+    /// What its appends wait for.
+    commit: Commit,
     next_number: u32,
     next_sequence: i32,
     /// The batches that are not acknowledged, oldest first.
     queue: VecDeque<PendingBatch>,
+}
+
+impl Writer {
+    fn report_ack(&self, oracle: &mut Oracle, base_offset: Offset, ids: &[RecordId]) {
+        if self.commit == Commit::Write {
+            oracle.on_acked_by_leader(PARTITION, base_offset.0, ids);
+        } else {
+            oracle.on_acked(PARTITION, base_offset.0, ids);
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -130,9 +142,10 @@ pub fn run_seed(seed: u64, plant: Plant, mut report: Option<&mut dyn FnMut(&str)
     }
 }
 
-fn config(rng: &mut Rng) -> LogConfig {
+fn config(seed: u64, rng: &mut Rng) -> LogConfig {
     let durability =
         [Durability::PageCache, Durability::GroupCommit, Durability::EveryBatch][rng.index(3)];
+    let is_default = has_default_durability(seed);
     LogConfig {
         segment_bytes: [2048, 4096, 20_000, 1 << 20][rng.index(4)],
         index_interval_bytes: [0, 100, 1000, 4096][rng.index(4)],
@@ -140,7 +153,8 @@ fn config(rng: &mut Rng) -> LogConfig {
         preallocate: rng.chance_per_mille(500),
         writeback_bytes: [0, 1000, 8 << 20][rng.index(3)],
         retention_ms: None,
-        durability,
+        durability: if is_default { Durability::PageCache } else { durability },
+        syncs_only_copy: is_default,
         ..LogConfig::default()
     }
 }
@@ -148,9 +162,8 @@ fn config(rng: &mut Rng) -> LogConfig {
 impl LogRun {
     fn new(seed: u64, plant: Plant) -> Self {
         let mut rng = Rng::new(seed ^ 0x6C6F_6731);
-        let config = Arc::new(config(&mut rng));
+        let config = Arc::new(config(seed, &mut rng));
         let mut faults = Faults::swarm(&mut rng);
-        let is_durable = config.contract() != Durability::PageCache;
         if rng.chance_per_mille(200) {
             faults.sync_error = 20;
         }
@@ -162,7 +175,13 @@ impl LogRun {
         world.disk_mut().put("/data/x", Vec::new());
 
         let mut oracle = Oracle::default();
-        let contract = if is_durable { Contract::Durable } else { Contract::PageCache };
+        let contract = if config.syncs_only_copy {
+            Contract::Auto
+        } else if config.contract() == Durability::PageCache {
+            Contract::PageCache
+        } else {
+            Contract::Durable
+        };
         oracle.add_topic("t", Uuid(1), contract, 1);
 
         let mut ops = Vec::new();
@@ -205,7 +224,14 @@ impl LogRun {
         let id = ProducerId(self.next_producer_id);
         self.next_producer_id += 1;
         let queue = VecDeque::new();
-        self.writers.push(Writer { number, id, next_number: 0, next_sequence: 0, queue });
+
+        // Under the default contract, these stand for `acks=all` and `acks=1` on the only replica.
+        let commit = if self.config.syncs_only_copy {
+            [Commit::Sync, Commit::Sync, Commit::Write][self.rng.index(3)]
+        } else {
+            Commit::Contract
+        };
+        self.writers.push(Writer { number, id, commit, next_number: 0, next_sequence: 0, queue });
     }
 
     /// Performs one random action or fault.
@@ -278,13 +304,15 @@ impl LogRun {
         let batch = validated(&bytes, now.wall);
 
         self.next_ticket += 1;
-        match self.log.append(now, &batch, self.next_ticket) {
+        let commit =
+            if self.plant == Plant::UnsyncedDefault { Commit::Contract } else { writer.commit };
+        match self.log.append_with(now, &batch, self.next_ticket, commit) {
             Ok(AppendOutcome::Queued { .. }) => *ticket = Some(self.next_ticket),
             Ok(AppendOutcome::Duplicate { base_offset, .. }) => {
                 let ids = ids.clone();
                 let trace = self.world.trace_mut();
                 trace.line(format_args!("acked again at {base_offset}: {ids:?}"));
-                self.oracle.on_acked(PARTITION, base_offset.0, &ids);
+                writer.report_ack(&mut self.oracle, base_offset, &ids);
                 writer.queue.retain(|pending| pending.ids != ids);
             }
             Err(AppendError::Producer(error)) => {
@@ -422,7 +450,7 @@ impl LogRun {
 
         let now = self.world.now();
         if let Ok(start) = self.log.advance_log_start(now, Offset(offset), &mut self.ops) {
-            self.oracle.on_deleted(PARTITION, start.0, self.oracle.crashes);
+            self.oracle.on_deleted(PARTITION, start.0);
             self.checkpoints.log_start = start;
         }
     }
@@ -495,9 +523,9 @@ impl LogRun {
     fn on_loss(&mut self) {
         self.is_inspecting = true;
         if self.config.contract() == Durability::PageCache {
-            // The log may have lost the producers' state, so they start again with new ids.
-            let count = self.writers.len();
-            self.writers.clear();
+            // The log may have lost the state of the producers that wait for no fsync, so they start
+            // again with new ids.
+            let count = self.writers.extract_if(.., |writer| writer.commit != Commit::Sync).count();
             (0..count).for_each(|_| self.add_writer());
         }
     }
@@ -611,7 +639,7 @@ impl LogRun {
                         {
                             let trace = self.world.trace_mut();
                             trace.line(format_args!("acked at {base_offset}: {ids:?}"));
-                            self.oracle.on_acked(PARTITION, base_offset.0, &ids);
+                            writer.report_ack(&mut self.oracle, base_offset, &ids);
                         }
                     }
                 }
@@ -650,6 +678,8 @@ impl LogRun {
                 | LogEvent::Wrote { .. }
                 | LogEvent::Held { .. }
                 | LogEvent::Void
+                | LogEvent::WalWanted
+                | LogEvent::StartStored
                 | LogEvent::Exhausted { .. }
                 | LogEvent::RemovalFailed { .. }
                 | LogEvent::Deleted => {}
@@ -673,9 +703,10 @@ impl LogRun {
 
         let end = self.log.log_end_offset().0;
         if std::mem::take(&mut self.is_inspecting)
-            && self.config.contract() == Durability::PageCache
+            && self.oracle.on_power_loss(PARTITION, end)
+            && self.oracle.durable_end(PARTITION)
+                <= self.oracle.partition(PARTITION).deletable_end()
         {
-            self.oracle.on_loss(PARTITION, end);
             // If only the first segments are lost, the log starts after them.
             self.oracle.on_delete_requested(PARTITION, self.log.log_start_offset().0);
         }

@@ -18,7 +18,7 @@ use crate::disk_meter::DiskMeter;
 use crate::group_log;
 use crate::held::InFlight;
 use crate::moves;
-use crate::plan::{Plan, Plant};
+use crate::plan::{DURABILITY, Plan, Plant, has_default_durability};
 use crate::plant;
 use crate::setup;
 use crate::transactional::History;
@@ -136,6 +136,10 @@ impl Machine {
             descriptors_max: None,
             sync_failures_before: 0,
         };
+
+        if plan.plant == Plant::UnsyncedDefault && has_default_durability(plan.seed) {
+            machine.settings.push((DURABILITY, "page-cache".to_owned()));
+        }
 
         setup::prepare_disk(machine.world.disk_mut());
         if plan.has_moves() {

@@ -17,6 +17,9 @@ pub enum Contract {
     PageCache,
     /// Acknowledged records are on disk and survive a power loss.
     Durable,
+    /// Records that are acknowledged with `acks=all` are on disk or on a second node. The others are
+    /// in the page cache. This is the default.
+    Auto,
 }
 
 /// Identifies a partition by its topic's index in the oracle and its own index.
@@ -52,6 +55,8 @@ pub struct Partition {
     offsets: BTreeMap<RecordId, i64>,
     /// One above the last acknowledged offset.
     acked_end: i64,
+    /// One above the last offset that was acknowledged with `acks=all`.
+    acked_by_all_end: i64,
     /// The highest log start offset that a client has requested or seen.
     deletable_end: i64,
     /// The highest log start offset that was promised.
@@ -87,8 +92,6 @@ pub struct Oracle {
     pub acked_count: u64,
     /// The number of records that consumers have read.
     pub read_count: u64,
-    /// The number of times that the broker process has died.
-    pub crashes: u32,
     /// The partitions with a failed fsync since the last inspection. Their page cache is unreliable,
     /// and records that were only there may be lost.
     suspects: BTreeSet<TopicPartition>,
@@ -155,8 +158,16 @@ impl Oracle {
             .collect()
     }
 
-    /// Records that the broker acknowledged a batch at `base_offset`.
+    /// Records that the broker acknowledged a batch at `base_offset` with `acks=all`.
     pub fn on_acked(&mut self, tp: TopicPartition, base_offset: i64, ids: &[RecordId]) {
+        self.on_acked_by_leader(tp, base_offset, ids);
+
+        let partition = self.partition_mut(tp);
+        partition.acked_by_all_end = partition.acked_by_all_end.max(base_offset + ids.len() as i64);
+    }
+
+    /// Records that the broker acknowledged a batch at `base_offset` with `acks=1`.
+    pub fn on_acked_by_leader(&mut self, tp: TopicPartition, base_offset: i64, ids: &[RecordId]) {
         self.acked_count += ids.len() as u64;
         for (offset, &id) in (base_offset..).zip(ids) {
             self.observe(tp, offset, id);
@@ -191,14 +202,10 @@ impl Oracle {
         partition.deletable_end = partition.deletable_end.max(offset);
     }
 
-    /// Records the log start offset from a DeleteRecords response. `crashes` identifies the process
-    /// that sent it, which may have died since; see [`Self::on_crash`].
-    pub fn on_deleted(&mut self, tp: TopicPartition, log_start: i64, crashes: u32) {
-        let is_of_this_incarnation = crashes == self.crashes;
+    /// Records the log start offset from a DeleteRecords response, which no crash may undo.
+    pub fn on_deleted(&mut self, tp: TopicPartition, log_start: i64) {
         let partition = self.partition_mut(tp);
-        if is_of_this_incarnation {
-            partition.log_start = partition.log_start.max(log_start);
-        }
+        partition.log_start = partition.log_start.max(log_start);
 
         if log_start > partition.deletable_end {
             let end = partition.deletable_end;
@@ -206,19 +213,43 @@ impl Oracle {
         }
     }
 
-    /// Records that the process died. As in Kafka, log start offsets are checkpointed periodically,
-    /// so recently deleted records may reappear.
-    pub fn on_crash(&mut self) {
-        self.crashes += 1;
-        for topic in &mut self.topics {
-            for partition in &mut topic.partitions {
-                partition.log_start = 0;
-            }
+    /// Returns the lowest high watermark that the broker may report. By default, a record with
+    /// `acks=1` is acknowledged before an earlier one's fsync, but it is not visible until then.
+    pub fn visible_end(&self, tp: TopicPartition) -> i64 {
+        match self.topics[tp.topic].contract {
+            Contract::PageCache | Contract::Durable => self.partition(tp).acked_end,
+            Contract::Auto => self.partition(tp).acked_by_all_end,
         }
     }
 
+    /// Returns the offset below which the topic's contract protects all records from a power loss.
+    pub fn durable_end(&self, tp: TopicPartition) -> i64 {
+        match self.topics[tp.topic].contract {
+            Contract::PageCache => 0,
+            Contract::Durable => self.partition(tp).acked_end,
+            Contract::Auto => self.partition(tp).acked_by_all_end,
+        }
+    }
+
+    /// Checks the log end offset after a power loss, and forgets the records that the contract does
+    /// not cover. Returns whether it permits any loss.
+    pub fn on_power_loss(&mut self, tp: TopicPartition, end: i64) -> bool {
+        let durable_end = self.durable_end(tp);
+        if end < durable_end {
+            self.fail(format!(
+                "{tp:?}: ends at {end}, acknowledged as durable up to {durable_end}"
+            ));
+        }
+
+        let may_lose = self.topics[tp.topic].contract != Contract::Durable;
+        if may_lose {
+            self.on_loss(tp, end);
+        }
+        may_lose
+    }
+
     /// Forgets the records from `end` onwards after a failure that the contract does not cover.
-    pub fn on_loss(&mut self, tp: TopicPartition, end: i64) {
+    fn on_loss(&mut self, tp: TopicPartition, end: i64) {
         let partition = self.partition_mut(tp);
         let lost = partition.records.split_off(&end);
         partition.offsets.retain(|_, offset| *offset < end);
@@ -390,6 +421,19 @@ mod tests {
         assert_eq!(oracle.violation(), None);
 
         oracle.on_end(PARTITION, 5);
+        assert!(oracle.violation().is_some());
+    }
+
+    #[test]
+    fn the_default_contract_may_lose_only_what_follows_the_last_acks_all_record() {
+        let mut oracle = oracle();
+        oracle.topics[0].contract = Contract::Auto;
+        oracle.on_acked(PARTITION, 0, &ids(0, 0..5));
+        oracle.on_acked_by_leader(PARTITION, 5, &ids(1, 0..5));
+        oracle.on_power_loss(PARTITION, 5);
+        assert_eq!(oracle.violation(), None);
+
+        oracle.on_power_loss(PARTITION, 4);
         assert!(oracle.violation().is_some());
     }
 

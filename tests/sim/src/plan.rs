@@ -10,6 +10,9 @@ use crate::{compression, consumer, groups, producer, transactional};
 /// One millisecond of simulated time, in ns.
 pub const MS: u64 = 1_000_000;
 
+/// The setting that selects the durability contract of a broker or a topic.
+pub const DURABILITY: &str = "millrace.durability";
+
 /// A bug that is planted deliberately, to test that the checkers find it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Plant {
@@ -67,11 +70,13 @@ pub enum Plant {
     UnsyncedReplacement,
     /// A compressed file with a corrupt write replaces its segment, as if it had not been read back.
     UnverifiedBlocks,
+    /// The default durability contract is `page-cache`.
+    UnsyncedDefault,
 }
 
 impl Plant {
     /// All variants.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::None,
         Self::AckBeforeWrite,
         Self::LazySync,
@@ -97,6 +102,7 @@ impl Plant {
         Self::UnsyncedBlocks,
         Self::UnsyncedReplacement,
         Self::UnverifiedBlocks,
+        Self::UnsyncedDefault,
     ];
 }
 
@@ -184,6 +190,16 @@ pub const fn many_shards(seed: u64) -> Option<u16> {
     }
 }
 
+/// Whether neither the broker nor any topic has a durability setting, as in a third of the seeds.
+///
+/// Like [`many_shards`], this leaves the runs of the seeds that tests name as they are.
+pub const fn has_default_durability(seed: u64) -> bool {
+    matches!(
+        seed % 67,
+        6 | 7 | 10 | 11 | 13 | 16 | 17 | 22 | 25 | 26 | 30 | 32 | 33 | 35 | 36 | 38 | 40..=44 | 48
+    )
+}
+
 /// Returns `millrace.merge.ms` for the seeds that merge batches, which are about a third.
 pub const fn merge_ms(seed: u64) -> Option<u64> {
     match seed % 17 {
@@ -238,7 +254,7 @@ impl Plan {
         let few_shards = [1, 1, 2, 3][rng.index(4)];
         let count = 1 + rng.index(3);
         let topics = (0..count)
-            .map(|number| with_merging(seed, topic(rng, &format!("topic-{number}"))))
+            .map(|number| with_merging(seed, topic(seed, rng, &format!("topic-{number}"))))
             .collect();
         let producers = (0..=rng.index(4)).map(|_| producer_profile(rng)).collect();
         let consumers = (0..=rng.index(3)).map(|_| consumer_profile(rng)).collect();
@@ -306,8 +322,8 @@ impl Plan {
         self.events.iter().any(|(_, event)| *event == Event::Move)
     }
 
-    /// Returns a plan for a short run with repeated power losses. It has at least one
-    /// `group-commit` topic and one `page-cache` topic.
+    /// Returns a plan for a short run with repeated power losses. Unless all topics have the default
+    /// contract, it has at least one `group-commit` topic and one `page-cache` topic.
     pub fn of_power_losses(seed: u64) -> Self {
         let rng = &mut Rng::new(seed ^ 0x70_6F77_6572);
         let faults_end = rng.between(200, 900) * MS;
@@ -327,9 +343,13 @@ impl Plan {
         plan.faults.stall_ms_max = plan.faults.stall_ms_max.div_ceil(10);
 
         plan.topics.truncate(1);
-        plan.topics
-            .push(with_merging(seed, topic_with_durability(rng, "synced", Some("group-commit"))));
-        plan.topics.push(with_merging(seed, topic_with_durability(rng, "cached", None)));
+        for (name, durability) in [("synced", "group-commit"), ("cached", "page-cache")] {
+            plan.topics
+                .push(with_merging(seed, topic_with_durability(seed, rng, name, durability)));
+        }
+        if has_default_durability(seed) {
+            plan.stress_default_durability(rng);
+        }
         for producer in &mut plan.producers {
             producer.pause_max /= 3;
         }
@@ -339,6 +359,28 @@ impl Plan {
         }
         plan.events.sort_by_key(|&(at, _)| at);
         plan.with_compression(seed)
+    }
+
+    /// Adds what the default contract finds hardest: records that need no fsync between those that
+    /// do, frequent rolls, and retries of batches that a killed process has left in the page cache.
+    fn stress_default_durability(&mut self, rng: &mut Rng) {
+        for (guarantee, acks) in [(Guarantee::OnceInOrder, -1), (Guarantee::Any, 1)] {
+            if rng.chance_per_mille(750) {
+                self.producers.push(producer::Profile { guarantee, acks, ..producer_profile(rng) });
+            }
+        }
+
+        for topic in &mut self.topics {
+            if rng.chance_per_mille(400) {
+                topic.configs.push(("segment.ms".to_owned(), rng.between(10, 200).to_string()));
+            }
+        }
+
+        if rng.chance_per_mille(600) {
+            let killed_at = rng.between(self.faults_end / 4, self.faults_end / 2);
+            self.events.push((killed_at, Event::Kill));
+            self.events.push((killed_at + rng.below(self.faults_end / 2), Event::LosePower));
+        }
     }
 
     /// Returns a plan for a short run with transactions, groups and compaction.
@@ -381,7 +423,7 @@ impl Plan {
 }
 
 /// Draws the machine's fault rates. The wall clock stays within a day of the true time, beyond which
-/// the broker would rightly reject timestamps and delete segments.
+/// the broker would rightly delete segments.
 fn faults(rng: &mut Rng) -> Faults {
     let mut faults = Faults::swarm(rng);
     faults.clock_jump_ms_max = faults.clock_jump_ms_max.min(60_000);
@@ -389,15 +431,23 @@ fn faults(rng: &mut Rng) -> Faults {
 }
 
 /// Returns a topic with a random partition count and contract.
-pub fn topic(rng: &mut Rng, name: &str) -> TopicSpec {
-    let durable = [Some("group-commit"), Some("every-batch"), None, None][rng.index(4)];
-    topic_with_durability(rng, name, durable)
+pub fn topic(seed: u64, rng: &mut Rng, name: &str) -> TopicSpec {
+    let durability = ["group-commit", "every-batch", "page-cache", "auto"][rng.index(4)];
+    topic_with_durability(seed, rng, name, durability)
 }
 
-fn topic_with_durability(rng: &mut Rng, name: &str, durable: Option<&str>) -> TopicSpec {
+/// Returns a topic with this contract, unless the seed has the default one.
+fn topic_with_durability(seed: u64, rng: &mut Rng, name: &str, durability: &str) -> TopicSpec {
+    let contract = match durability {
+        _ if has_default_durability(seed) => Contract::Auto,
+        "auto" => Contract::Auto,
+        "page-cache" => Contract::PageCache,
+        _ => Contract::Durable,
+    };
+
     let mut configs = Vec::new();
-    if let Some(durability) = durable {
-        configs.push(("millrace.durability".to_owned(), durability.to_owned()));
+    if !has_default_durability(seed) {
+        configs.push((DURABILITY.to_owned(), durability.to_owned()));
     }
     if rng.chance_per_mille(700) {
         // This is the minimum. Most bugs of a log occur when it rolls a segment.
@@ -408,12 +458,7 @@ fn topic_with_durability(rng: &mut Rng, name: &str, durable: Option<&str>) -> To
         configs.push(("index.interval.bytes".to_owned(), bytes));
     }
 
-    TopicSpec {
-        name: name.to_owned(),
-        partitions: 1 + rng.index(3),
-        contract: if durable.is_some() { Contract::Durable } else { Contract::PageCache },
-        configs,
-    }
+    TopicSpec { name: name.to_owned(), partitions: 1 + rng.index(3), contract, configs }
 }
 
 /// Returns random producer settings.

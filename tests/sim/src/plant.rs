@@ -44,6 +44,7 @@ pub fn complete_early<M>(plant: Plant, world: &mut World<M>, shard: ShardId, ops
         | Plant::UnsyncedBlocks
         | Plant::UnsyncedReplacement
         | Plant::UnverifiedBlocks
+        | Plant::UnsyncedDefault
         | Plant::TurnedMarker => false,
     };
     if !ops.iter().any(is_hit) {

@@ -503,7 +503,9 @@ impl Producer {
 
                 queue.has_accepted_batch = true;
                 let batch = queue.batches.remove(position).expect("it was in flight");
-                if part.base_offset >= 0 {
+                if part.base_offset >= 0 && self.profile.acks == 1 {
+                    oracle.on_acked_by_leader(queue.tp, part.base_offset, &batch.ids);
+                } else if part.base_offset >= 0 {
                     oracle.on_acked(queue.tp, part.base_offset, &batch.ids);
                 } else if batch.sends == 1 {
                     return Err(format!("{:?}: no offset for a batch sent once", queue.tp));

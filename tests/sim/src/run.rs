@@ -530,8 +530,6 @@ impl Run {
         if self.oracle.has_suspects() {
             // After a failed fsync, records in the page cache may be lost as in a power loss.
             self.on_power_loss();
-        } else {
-            self.oracle.on_crash();
         }
 
         self.has_io_error = false;
@@ -605,7 +603,7 @@ impl Run {
         let previous = self.oracle.find(&name, millrace_wire::Uuid::ZERO);
         let is_free = previous.is_none_or(|topic| self.oracle.topics[topic].is_being_deleted);
         if is_free && self.stable_count == self.plan.topics.len() && self.admin.is_done() {
-            let mut spec = plan::topic(&mut self.rng, &name);
+            let mut spec = plan::topic(self.plan.seed, &mut self.rng, &name);
             if let Some(bytes) = self.plan.compressed_segment_bytes {
                 plan::compress_topic(&mut spec, bytes);
             }
@@ -620,8 +618,6 @@ impl Run {
 
     /// Resets the clients, and pauses producers and consumers until the logs have been inspected.
     fn on_power_loss(&mut self) {
-        self.oracle.on_crash();
-
         let world = &mut self.machine.world;
         for producer in &mut self.producers {
             producer.on_power_loss(world, &self.oracle);
@@ -802,10 +798,7 @@ impl Run {
                 self.machine.lose_power();
                 self.on_power_loss();
             }
-            _ => {
-                self.machine.kill();
-                self.oracle.on_crash();
-            }
+            _ => self.machine.kill(),
         }
         self.drain_workloads();
 

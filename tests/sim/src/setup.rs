@@ -125,12 +125,7 @@ pub fn setup(
         tier: None,
         tables: TABLES,
         statics: Statics::of(defaults.into_iter().chain(settings)),
-        topics: TopicPolicy {
-            partitions_default: 1,
-            replication_factor_default: 1,
-            auto_create_topics: false,
-            delete_topics: true,
-        },
+        topics: TopicPolicy { auto_create_topics: false },
         limits: ClientLimits {
             request_bytes_max: 10 << 20,
             small_request_bytes_max: 4 << 20,

@@ -26,7 +26,7 @@ use millrace_world::{Disk, Rng};
 
 use crate::groups;
 use crate::link::Socket;
-use crate::plan::{MS, Plant};
+use crate::plan::{MS, Plant, has_default_durability};
 use crate::transactional::auditor::Auditor;
 pub use crate::transactional::connection::Machines;
 pub use crate::transactional::history::History;
@@ -40,6 +40,15 @@ use crate::transactional::witness::Witness;
 /// coordinator's check interval of 10 s and a restart.
 const REPAIR_MS: u64 = 30_000;
 
+/// Which of the workload's topics have `group-commit` instead of the broker's contract.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Configured {
+    All,
+    AllButStates,
+    /// They have no `min.insync.replicas` either.
+    None,
+}
+
 /// The settings of the transactional producers.
 #[derive(Clone, Copy, Debug)]
 pub struct Profile {
@@ -49,8 +58,7 @@ pub struct Profile {
     initial_epoch: Option<i16>,
     /// Whether the workload's topic is compacted.
     is_compacted: bool,
-    /// Whether the coordinator's topic is configured as durable, as the others are.
-    are_states_synced: bool,
+    configured: Configured,
     replicas: i16,
     /// How often the broker is killed between a transaction's decision and its completion, per
     /// mille.
@@ -78,7 +86,14 @@ impl Profile {
         let keeps_offsets = groups.as_ref().is_none_or(groups::Profile::keeps_offsets);
         let partitions = groups.as_ref().map_or(1, groups::Profile::offsets_partitions);
         let profile = Self::random(&mut rng, keeps_offsets.then_some(partitions));
-        Some(Self { are_states_synced: seed.is_multiple_of(2), ..profile })
+        let configured = if has_default_durability(seed) {
+            Configured::None
+        } else if seed.is_multiple_of(2) {
+            Configured::All
+        } else {
+            Configured::AllButStates
+        };
+        Some(Self { configured, ..profile })
     }
 
     /// Draws the settings. If transactions commit a group offset, `offsets` is the partition count
@@ -89,7 +104,7 @@ impl Profile {
             // Epochs near `i16::MAX` make the producer exhaust them during the run.
             initial_epoch: [None, None, Some(32_761), Some(32_764), Some(32_765)][rng.index(5)],
             is_compacted: rng.chance_per_mille(400),
-            are_states_synced: true,
+            configured: Configured::All,
             replicas: 1,
             kills: 0,
             timeout_ms: [500, 20_000, 60_000][rng.index(3)],
@@ -111,6 +126,12 @@ impl Profile {
     /// Returns settings for a cluster run with the given replication factor.
     pub fn of_cluster(rng: &mut Rng, replicas: i16) -> Self {
         Self { replicas, initial_epoch: None, timeout_ms: 2_000, ..Self::random(rng, Some(1)) }
+    }
+
+    /// Leaves the durability and the minimum ISR of all topics to the broker.
+    #[must_use]
+    pub const fn with_default_durability(self) -> Self {
+        Self { configured: Configured::None, ..self }
     }
 
     /// Whether a group's offset is committed in transactions.

@@ -90,6 +90,8 @@ pub struct World<M> {
     /// The syncs whose completions have not been delivered.
     syncs: Vec<PendingSync>,
     disk_stall: Option<DiskStall>,
+    /// No fsync of a file begins before this time.
+    syncs_stalled_until: u64,
     lookups: SlowLookups,
     /// When this process first had an address for each host name.
     resolved_at: BTreeMap<String, u64>,
@@ -182,6 +184,7 @@ impl<M> World<M> {
             broken: Vec::new(),
             syncs: Vec::new(),
             disk_stall: None,
+            syncs_stalled_until: 0,
             lookups: SlowLookups::default(),
             resolved_at: BTreeMap::new(),
             disk_bytes: u64::MAX,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_engine::{EpochEntry, LeaderEpoch, LeaderEpochs, Offset};
+use millrace_engine::{EpochEntry, LeaderEpoch, LeaderEpochs, Offset, SegmentTimes};
 use millrace_io::WallMs;
 use millrace_wire::{Reader, WireError, Writer};
 
@@ -289,12 +289,11 @@ impl Manifest {
         mut excess_bytes: u64,
     ) -> Offset {
         let expired = self.entries().take_while(|entry| {
-            let newest_ms =
-                if entry.max_timestamp < 0 { entry.uploaded_ms } else { entry.max_timestamp };
-            let age_ms = now.0.saturating_sub(newest_ms).max(0).unsigned_abs();
+            let times =
+                SegmentTimes { max_timestamp: entry.max_timestamp, written_ms: entry.uploaded_ms };
             let is_excess = excess_bytes >= u64::from(entry.bytes).max(1);
             excess_bytes = excess_bytes.saturating_sub(entry.bytes.into());
-            is_excess || retention_ms.is_some_and(|ms| age_ms > ms)
+            is_excess || retention_ms.is_some_and(|ms| times.is_expired(now, ms))
         });
         expired.last().map_or(self.start, |entry| entry.end)
     }

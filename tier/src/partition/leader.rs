@@ -284,7 +284,7 @@ impl Partition {
         // compaction has not touched.
         if is_verified
             || self.refill.is_some()
-            || damaged_end(env, log) > Some(last)
+            || damaged_end(log) > Some(last)
             || current.leader_epoch != self.assignment.epoch
             || last < first.max(log.superseding_end())
         {
@@ -468,7 +468,7 @@ impl Partition {
     pub(super) fn measure_lag(&mut self, env: &Env, log: &Log) {
         let uploaded = self.common_end(log).unwrap_or_default().max(log.local_start_offset());
         let Some(leader) = &mut self.leader else { return };
-        let backlog = log.backlog(env.now, uploaded);
+        let backlog = log.backlog(uploaded);
         let is_waiting = uploaded < log.high_watermark() && may_copy(env, log, backlog);
 
         // A wait ends once the offset that it began with is uploaded, and the next one starts.
@@ -518,7 +518,7 @@ impl Partition {
         // A restore would undo DeleteRecords for good, but expired records just expire again.
         let can_wait = start <= retained && env.now.mono < leader.trims_at;
         let trims = start > current.start && !is_pruned(log) && !can_wait;
-        let merges = !trims && !is_stale && !has_provisional_records(env, log, current);
+        let merges = !trims && !is_stale && !has_provisional_records(log, current);
         if leader.staged.is_some() || !trims && !merges {
             return false;
         }
@@ -547,7 +547,7 @@ impl Partition {
             && (self.common_end(log) < Some(current.end)
                 || is_stale_backup(env, log, current)
                 || self.audit.replaceable(current, log).is_some()
-                || has_met_damage && !has_provisional_records(env, log, current))
+                || has_met_damage && !has_provisional_records(log, current))
     }
 
     /// Returns the upload that is due.
@@ -574,7 +574,7 @@ impl Partition {
 
         // An ordinary entry is due when its segment has rolled and is stable, when it has reached
         // the size of an object, or when local retention waits for it.
-        let unsealed = log.backlog(env.now, sealed);
+        let unsealed = log.backlog(sealed);
         let is_segment_stable =
             unsealed.later_segments > 0 && unsealed.segment_end <= log.last_stable_offset();
         let is_complete = is_segment_stable
@@ -592,7 +592,7 @@ impl Partition {
         let is_provisional = !is_complete
             && keeps_records
             && current.provisional().len() < env.provisional_max
-            && log.backlog(env.now, current.end).segment_bytes < settings.provisional_bytes;
+            && log.backlog(current.end).segment_bytes < settings.provisional_bytes;
         let upload = if is_provisional { Upload::Provisional } else { Upload::From(sealed) };
         (is_complete || is_late || leader.goal.is_some()).then_some(upload)
     }
@@ -621,7 +621,7 @@ impl Partition {
             Some(Upload::Provisional) | None => current.end,
         };
 
-        let backlog = log.backlog(env.now, from);
+        let backlog = log.backlog(from);
         let end = backlog.segment_end.min(log.last_stable_offset()).min(self.upload_limit);
         // Replacing entries must not upload the records that the topic's settings hold back.
         let is_held_back = current.prefix.tier.is_some() && leader.waiting.is_none();
@@ -641,7 +641,7 @@ impl Partition {
         // The upload slot must not wait for the repair of a segment.
         let is_quarantined = log
             .quarantined_segments()
-            .any(|base| log.backlog(env.now, base).segment_end == backlog.segment_end);
+            .any(|base| log.backlog(base).segment_end == backlog.segment_end);
         if is_quarantined {
             return env.end_upload(key);
         }
@@ -708,16 +708,16 @@ async fn commit(
 }
 
 /// Returns whether the log has the records of all provisional entries, untouched by compaction.
-fn has_provisional_records(env: &Env, log: &Log, manifest: &Manifest) -> bool {
+fn has_provisional_records(log: &Log, manifest: &Manifest) -> bool {
     let from = manifest.sealed_end().max(log.log_start_offset());
-    if from < manifest.end && damaged_end(env, log) > Some(from) {
+    if from < manifest.end && damaged_end(log) > Some(from) {
         return false;
     }
     if manifest.end <= from || manifest.prefix.tier.is_some() {
         return log.local_start_offset() <= from;
     }
     // Compaction could run between the uploads from two segments.
-    log.superseding_end() <= from && manifest.end <= log.backlog(env.now, from).segment_end
+    log.superseding_end() <= from && manifest.end <= log.backlog(from).segment_end
 }
 
 /// Applies `remote.log.copy.disable` and `remote.copy.lag.*` to the first segment of a backlog.
@@ -756,7 +756,7 @@ fn retention_start(env: &Env, log: &Log, manifest: &Manifest) -> Offset {
 
     // Local bytes count only if the tier certainly lacks them, so no byte counts twice.
     let (_, remote_bytes) = manifest.size();
-    let total = remote_bytes + log.backlog(env.now, manifest.end).later_bytes;
+    let total = remote_bytes + log.backlog(manifest.end).later_bytes;
     let excess = config.retention_bytes.map_or(0, |limit| total.saturating_sub(limit));
     let retention_ms = if env.is_expiry_paused { None } else { config.retention_ms };
     manifest.expired_end(env.now.wall, retention_ms, excess)

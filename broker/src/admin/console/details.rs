@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::query::{Query, QueryError};
 use super::snapshot::{Snapshot, received};
-use crate::config::describe::describe_topic;
+use crate::config::describe::describe_stored_topic;
 use crate::config::topic_config;
 use crate::metrics::details::{DEFAULT_SOURCE, setting};
 
@@ -74,8 +74,7 @@ pub(super) fn settings(snapshot: &Snapshot, query: &Query) -> Result<Value, Quer
 fn topic_settings(snapshot: &Snapshot, query: &Query, topic: &str) -> Result<Value, QueryError> {
     let image = &snapshot.view.image;
     let view = topic_config::view(&snapshot.setup, image);
-    let described =
-        image.topic(topic).map(|_| describe_topic(&view, image.topic_config(topic), None));
+    let described = image.topic(topic).map(|_| describe_stored_topic(&view, image, topic, None));
 
     let mut rows: Vec<_> = described.iter().flatten().map(setting).collect();
     rows.retain(|setting| query.matches(None, &setting.name));

@@ -178,11 +178,7 @@ impl Finder<'_> {
         let snapshot = self.snapshot;
         let image = &snapshot.view.image;
         let settings = topic_config::view(&snapshot.setup, image);
-        let resolve_min_isr = |overrides| {
-            let layers = settings.all_of_topic(overrides, "min.insync.replicas");
-            layers.first().and_then(|layer| layer.value.parse().ok()).unwrap_or(1)
-        };
-        let default_min_isr = resolve_min_isr(None);
+        let default_min_isr = settings.min_isr(None);
 
         let rack =
             |id: &BrokerId| image.broker(*id).filter(|broker| !broker.fenced)?.rack.as_deref();
@@ -196,11 +192,11 @@ impl Finder<'_> {
         for (topic, _) in &snapshot.topics {
             let overrides = image.topic_config(&topic.name);
             let min_isr =
-                if overrides.is_some() { resolve_min_isr(overrides) } else { default_min_isr };
+                if overrides.is_some() { settings.min_isr(overrides) } else { default_min_isr };
             let is_throttle_left = !has_moves && overrides.is_some_and(is_throttled);
 
             for partition in topic.partitions() {
-                let state = self.state(partition, min_isr);
+                let state = self.state(partition, min_isr.of(partition));
                 self.evidence.add_partition(state);
                 let is_single_rack =
                     racks.len() > 1 && rules::is_single_rack(established(partition).map(rack));

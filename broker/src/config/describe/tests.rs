@@ -100,10 +100,10 @@ fn ours() -> BTreeMap<String, String> {
     let group = overrides(&[("consumer.session.timeout.ms", "50000")]);
     let metrics = overrides(&[("interval.ms", "1000"), ("metrics", "a,b")]);
 
-    let view = View { statics: &statics, broker: Some(&broker), cluster: Some(&cluster) };
+    let view = View { broker: Some(&broker), cluster: Some(&cluster), ..View::of(&statics) };
     let mut lines = BTreeMap::new();
     for (resource, all) in [
-        ("topic", describe_topic(&view, Some(&topic), None)),
+        ("topic", describe_topic(&view, Some(&topic), 1, None)),
         ("broker", describe_broker(&view, None)),
         ("cluster", describe_cluster(Some(&cluster), None)),
         ("group", describe_group(&view, Some(&group), None)),
@@ -115,7 +115,9 @@ fn ours() -> BTreeMap<String, String> {
 }
 
 /// The intentional differences from Kafka.
-const DIFFERENT: [(&str, &str); 3] = [
+const DIFFERENT: [(&str, &str); 5] = [
+    ("broker|log.message.timestamp.after.max.ms", "rejects no timestamp by default"),
+    ("topic|message.timestamp.after.max.ms", "rejects no timestamp by default"),
     // Kafka shows 168 here once log.retention.ms is set dynamically, and 24 among the synonyms.
     ("broker|log.retention.hours", "shows the value that the file sets"),
     ("broker|node.id", "has a default here"),
@@ -159,7 +161,7 @@ fn only_requested_names_are_described() {
     assert_eq!(described.len(), 1);
     assert_eq!(described[0].value, None);
     assert_eq!(described[0].synonyms[0].value, None, "a secret stands in no answer");
-    assert_eq!(describe_topic(&view, None, Some(&["retention.ms"])).len(), 1);
+    assert_eq!(describe_topic(&view, None, 1, Some(&["retention.ms"])).len(), 1);
 }
 
 /// The expected values are the responses of Apache Kafka 4.3.1 for the same file and dynamic
@@ -180,13 +182,13 @@ fn values_are_normalized_and_synonyms_are_reported_as_written() {
         ("unclean.leader.election.enable", "TRUE"),
     ]);
 
-    let view = View { statics: &statics, broker: Some(&broker), cluster: Some(&cluster) };
+    let view = View { broker: Some(&broker), cluster: Some(&cluster), ..View::of(&statics) };
     let topic = overrides(&[("cleanup.policy", " delete , compact ")]);
 
     let all = [
         ("broker", describe_broker(&view, None)),
         ("cluster", describe_cluster(Some(&cluster), None)),
-        ("topic", describe_topic(&view, Some(&topic), None)),
+        ("topic", describe_topic(&view, Some(&topic), 1, None)),
     ];
 
     let reported = |resource: &str, name: &str| {

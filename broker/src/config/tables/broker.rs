@@ -117,7 +117,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "create.topic.policy.class.name" Class None, Any, ReadOnly, Unsupported("reject topics that violate the policy"),
         "Java class that validates new topics.";
     "default.replication.factor" Int Some("1"), Any, ReadOnly, Used,
-        "Replication factor of a topic that is created without one.";
+        "Replication factor of a topic that is created without one. Unless it is set, it is 3 in a cluster with three or more brokers.";
     "delegation.token.expiry.check.interval.ms" Long Some("3600000"), AtLeast(1), ReadOnly, Accepted,
         "Interval of the check for expired delegation tokens, in milliseconds.";
     "delegation.token.expiry.time.ms" Long Some("86400000"), AtLeast(1), ReadOnly, Used,
@@ -356,7 +356,7 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Size that a tiered partition retains locally, in bytes; -2 uses the total retention size.";
     "log.local.retention.ms" Long Some("-2"), AtLeast(-2), ClusterWide, Used,
         "Time for which a tiered partition retains data locally, in milliseconds; -2 uses the total retention time.";
-    "log.message.timestamp.after.max.ms" Long Some("3600000"), AtLeast(0), ClusterWide, Used,
+    "log.message.timestamp.after.max.ms" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Used,
         "Maximum time by which a record's timestamp may be later than the broker's clock, in milliseconds.";
     "log.message.timestamp.before.max.ms" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Used,
         "Maximum time by which a record's timestamp may be earlier than the broker's clock, in milliseconds.";
@@ -454,8 +454,8 @@ pub const BROKER: &[ConfigKey] = keys! {
         "Ids of the brokers that get no new replicas unless an assignment names them; millrace cluster drain, balance and leave maintain the list.";
     "millrace.drill.nodes" List Some(""), Any, ReadOnly, Used,
         "Addresses of all nodes of a restore drill, as host:port. The node connects to no other node, and only reads the object store.";
-    "millrace.durability" String Some("page-cache"), OneOf(&["page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
-        "What must happen before a write is acknowledged: page-cache writes to the page cache, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch.";
+    "millrace.durability" String Some("auto"), OneOf(&["auto", "page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
+        "What must happen before a write is acknowledged: page-cache writes to the page cache, as Kafka does, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch. auto is group-commit for acks=all while the leader is the only in-sync replica, and otherwise page-cache.";
     "millrace.group.metrics.interval.ms" Int Some("5000"), AtLeast(100), ClusterWide, Used,
         "Interval at which consumer lag is computed for /metrics, in milliseconds.";
     "millrace.group.metrics.max" Int Some("10000"), AtLeast(0), ClusterWide, Used,
@@ -567,9 +567,9 @@ pub const BROKER: &[ConfigKey] = keys! {
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,
         "What is validated before a batch is stored: full parses every record, as Kafka does; header checks only the header and the checksum, and stores records that consumers cannot parse.";
     "millrace.wal.bytes" Int Some("536870912"), Between(0, 1_073_741_824), ReadOnly, Used,
-        "Maximum size of the write-ahead log that all shards share in each log directory with group-commit topics, in bytes. The log has 512 KiB for each of their partitions, and at least 64 MiB. With 0, each partition is fsynced separately.";
+        "Maximum size of the write-ahead log that all shards share in each log directory with fsynced topics, in bytes. The log has 512 KiB for each of their partitions, and at least 64 MiB. With 0, each partition is fsynced separately.";
     "min.insync.replicas" Int Some("1"), AtLeast(1), ClusterWide, Used,
-        "Minimum number of in-sync replicas that a write with acks=all requires.";
+        "Minimum number of in-sync replicas that a write with acks=all requires. Unless it is set, a partition with three or more replicas needs 2.";
     "node.id" Int Some("1"), AtLeast(0), ReadOnly, Used,
         "ID of this node.";
     "num.io.threads" Int Some("8"), AtLeast(1), ClusterWide, Accepted,
@@ -827,7 +827,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "share.coordinator.state.topic.compression.codec" Int Some("0"), Any, ReadOnly, Accepted,
         "Compression codec of the share state topic, by number.";
     "share.coordinator.state.topic.min.isr" Short Some("2"), AtLeast(1), ReadOnly, Used,
-        "The min.insync.replicas of the share state topic.";
+        "The min.insync.replicas of the share state topic. Unless it is set, it is 1 with fewer than three replicas.";
     "share.coordinator.state.topic.num.partitions" Int Some("50"), AtLeast(1), ReadOnly, Used,
         "Number of partitions of the share state topic.";
     "share.coordinator.state.topic.prune.interval.ms" Int Some("300000"), AtLeast(1), ReadOnly, InternalUsed,
@@ -913,7 +913,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "transaction.state.log.load.buffer.size" Int Some("5242880"), AtLeast(1), ReadOnly, Accepted,
         "Number of bytes read at a time when transactions are loaded.";
     "transaction.state.log.min.isr" Int Some("2"), AtLeast(1), ReadOnly, Used,
-        "The min.insync.replicas of the transaction state topic.";
+        "The min.insync.replicas of the transaction state topic. Unless it is set, it is 1 with fewer than three replicas.";
     "transaction.state.log.num.partitions" Int Some("50"), AtLeast(1), ReadOnly, Used,
         "Number of partitions of the transaction topic.";
     "transaction.state.log.replication.factor" Short Some("3"), AtLeast(1), ReadOnly, Used,

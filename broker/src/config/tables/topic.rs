@@ -52,14 +52,14 @@ pub const TOPIC: &[ConfigKey] = keys! {
         "Maximum decompressed size of a record in a compressed batch, in bytes.";
     "max.message.bytes" Int Some("1048588"), AtLeast(0), ClusterWide, Used,
         "Maximum size of a record batch, in bytes.";
-    "message.timestamp.after.max.ms" Long Some("3600000"), AtLeast(0), ClusterWide, Used,
+    "message.timestamp.after.max.ms" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Used,
         "Maximum time by which a record's timestamp may be later than the broker's clock, in milliseconds.";
     "message.timestamp.before.max.ms" Long Some("9223372036854775807"), AtLeast(0), ClusterWide, Used,
         "Maximum time by which a record's timestamp may be earlier than the broker's clock, in milliseconds.";
     "message.timestamp.type" String Some("CreateTime"), OneOf(&["CreateTime", "LogAppendTime"]), ClusterWide, Used,
         "Whether records carry the producer's timestamp (CreateTime) or the broker's (LogAppendTime).";
-    "millrace.durability" String Some("page-cache"), OneOf(&["page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
-        "What must happen before a write is acknowledged: page-cache writes to the page cache, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch.";
+    "millrace.durability" String Some("auto"), OneOf(&["auto", "page-cache", "group-commit", "every-batch"]), ClusterWide, Used,
+        "What must happen before a write is acknowledged: page-cache writes to the page cache, as Kafka does, group-commit waits for a shared fsync, and every-batch waits for one fsync per batch. auto is group-commit for acks=all while the leader is the only in-sync replica, and otherwise page-cache.";
     "millrace.merge.ms" Int Some("0"), AtLeast(0), ClusterWide, Used,
         "Longest time for which a leader collects small batches to append them as one, compressed once with the topic's compression.type, in milliseconds. Idempotent and transactional batches are never merged. 0 disables merging.";
     "millrace.retention.min.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
@@ -75,7 +75,7 @@ pub const TOPIC: &[ConfigKey] = keys! {
     "min.compaction.lag.ms" Long Some("0"), AtLeast(0), ClusterWide, Used,
         "Minimum time that a record stays uncompacted, in milliseconds.";
     "min.insync.replicas" Int Some("1"), AtLeast(1), ClusterWide, Used,
-        "Minimum number of in-sync replicas that a write with acks=all requires.";
+        "Minimum number of in-sync replicas that a write with acks=all requires. Unless it is set, a partition with three or more replicas needs 2.";
     "preallocate" Boolean Some("false"), Any, ClusterWide, Accepted,
         "Whether a new segment file is preallocated in full. Millrace always reserves blocks ahead of its writes.";
     "remote.copy.lag.bytes" Long Some("-1"), AtLeast(-1), ClusterWide, Used,

@@ -21,7 +21,7 @@ fn without_settings_a_topic_has_kafkas_defaults() {
     assert_eq!(config.max_message_bytes, 1_048_588);
     assert_eq!(config.flush_ms, i64::MAX);
     assert_eq!(config.cleanup_policy, CleanupPolicy { delete: true, compact: false });
-    assert_eq!(config.durability, Durability::PageCache);
+    assert_eq!(config.durability, Durability::Auto);
     assert_eq!(config.validation, Validation::Full);
 }
 
@@ -37,7 +37,7 @@ fn the_finer_unit_wins_within_a_layer_and_the_stronger_layer_over_units() {
     let statics = Statics::of([("log.retention.ms", "5")]);
     let cluster = overrides(&[("log.retention.ms", "7")]);
     let broker = overrides(&[("log.retention.ms", "8")]);
-    let view = View { statics: &statics, broker: None, cluster: Some(&cluster) };
+    let view = View { cluster: Some(&cluster), ..View::of(&statics) };
     assert_eq!(TopicConfig::resolve(&view, None).retention_ms, 7);
     let view = View { broker: Some(&broker), ..view };
     assert_eq!(TopicConfig::resolve(&view, None).retention_ms, 8);
@@ -67,9 +67,10 @@ fn a_cleanup_policy_may_be_empty_and_repeat_itself() {
 #[test]
 fn flushing_each_message_is_a_durability_contract_unless_one_is_set() {
     assert_eq!(resolve([], &[("flush.messages", "1")]).durability, Durability::GroupCommit);
-    assert_eq!(resolve([], &[("flush.messages", "2")]).durability, Durability::PageCache);
+    assert_eq!(resolve([], &[("flush.messages", "2")]).durability, Durability::Auto);
     for (text, contract) in [
         ("page-cache", Durability::PageCache),
+        ("auto", Durability::Auto),
         ("group-commit", Durability::GroupCommit),
         ("every-batch", Durability::EveryBatch),
     ] {

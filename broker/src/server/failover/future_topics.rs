@@ -33,7 +33,8 @@ pub(super) fn check(view: &View<'_>, image: &Image, brokers: i32) -> Vec<(Failov
         ),
     ] {
         let replicas = view.int(factor).min(brokers);
-        let required = view.int(min_isr);
+        // Unless the minimum is set, only a single replica has no spare.
+        let required = if view.is_set(min_isr) { view.int(min_isr) } else { 1 };
         if image.topic(topic).is_none() && replicas <= required {
             let summary = format!(
                 "{topic} would have {replicas} replicas ({factor}), and {min_isr} is {required}"

@@ -91,10 +91,10 @@ impl Context {
         }
     }
 
-    /// Returns the time for another node. It is negative if the clock has recently stepped.
+    /// Returns the time for another node. It is negative if the clock is not steady.
     pub(crate) fn reported_clock_ms(&self) -> i64 {
         let clock_ms = self.system_now().wall.0.max(1);
-        if self.clock.time.has_stepped { -clock_ms } else { clock_ms }
+        if self.clock.time.is_steady() { clock_ms } else { -clock_ms }
     }
 
     /// Records the time in another node's response. Apache Kafka and earlier versions send 0.

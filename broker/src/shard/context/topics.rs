@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use millrace_engine::{LogConfig, ValidationRules};
 use millrace_replication::controller::is_internal_topic;
+use millrace_replication::defaults::MinIsr;
 use millrace_replication::image::Topic;
 use millrace_replication::{Image, ImageDelta};
 use millrace_wire::Uuid;
@@ -29,7 +30,7 @@ pub(crate) struct TopicInfo {
     /// Whether compression may close a segment before `segment.ms`.
     pub closes_early: bool,
     /// `min.insync.replicas`.
-    pub min_isr: usize,
+    pub min_isr: MinIsr,
     /// `unclean.leader.election.enable`.
     pub allows_unclean_election: bool,
     pub log_config: Arc<LogConfig>,

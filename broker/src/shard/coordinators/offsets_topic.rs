@@ -13,6 +13,7 @@ use millrace_engine::{
 use millrace_io::Now;
 use millrace_replication::Image;
 use millrace_replication::controller::NewTopic;
+use millrace_replication::defaults::{self, MinIsr};
 use millrace_replication::placement::running_nodes;
 use millrace_wire::{TooLong, Uuid, WireError};
 
@@ -44,6 +45,14 @@ pub(crate) struct SizeSettings {
     pub segment_bytes: NumberKey,
 }
 
+/// Returns the `min.insync.replicas` of a new internal topic that has the setting `key` for it.
+pub(crate) fn min_isr_of(view: &View<'_>, topic: &NewTopic, key: NumberKey) -> String {
+    let replicas = usize::from(topic.replication_factor.unsigned_abs());
+    let configured = usize::try_from(view.int(key)).unwrap_or(1);
+    let rule = if view.is_set(key) { MinIsr::Fixed(configured) } else { MinIsr::ByReplicas };
+    rule.with_replicas(replicas).min(replicas).to_string()
+}
+
 /// Returns the specification of a compacted internal topic.
 pub(crate) fn internal_topic(
     view: &View<'_>,
@@ -51,7 +60,9 @@ pub(crate) fn internal_topic(
     name: &str,
     size: SizeSettings,
 ) -> NewTopic {
-    let brokers = i16::try_from(running_nodes(image)).unwrap_or(i16::MAX);
+    // In a cluster of three, a broker that is down gets its replica too.
+    let brokers = running_nodes(image).max(defaults::replication_factor(image));
+    let brokers = i16::try_from(brokers).unwrap_or(i16::MAX);
     let wanted = i16::try_from(view.int(size.replication_factor)).unwrap_or(i16::MAX);
     // With less, the controller would refuse to create the topic.
     let segment_bytes = view.int(size.segment_bytes).max(SEGMENT_BYTES_MIN);

@@ -124,7 +124,7 @@ impl Stored {
 fn is_due(cx: &Context, partition: &Partition, stored: Option<Stored>, end: Offset) -> bool {
     let log = &partition.log;
     let bytes_from = |offset| {
-        let backlog = log.backlog(cx.now, offset);
+        let backlog = log.backlog(offset);
         backlog.segment_bytes + backlog.later_bytes
     };
     let growth_from = |offset| bytes_from(offset).saturating_sub(bytes_from(end));

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millrace_engine::Durability;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
@@ -211,7 +210,7 @@ impl CoordinatorsMut<'_> {
         let Some(Hosted { coordinator, .. }) = self.state.txns.hosted.get(&id) else { return };
         let is_synced = |name: &str| {
             let topic = self.cx.topics.by_name(&self.cx.setup, &self.cx.image, name);
-            topic.is_some_and(|topic| topic.log_config.contract() != Durability::PageCache)
+            topic.is_some_and(|topic| self.replicas.is_weaker_than(id, &topic))
         };
 
         let mut topics = coordinator.topics_in_change(transactional_id).peekable();

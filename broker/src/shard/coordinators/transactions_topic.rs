@@ -10,7 +10,7 @@ use millrace_replication::controller::NewTopic;
 use millrace_transactions::{TRANSACTION_TOPIC, TxnConfig};
 
 use crate::config::{View, setting};
-use crate::shard::coordinators::offsets_topic::{SizeSettings, internal_topic};
+use crate::shard::coordinators::offsets_topic::{SizeSettings, internal_topic, min_isr_of};
 
 /// Returns the specification with which the topic is created.
 pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
@@ -22,10 +22,10 @@ pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     let mut topic = internal_topic(view, image, TRANSACTION_TOPIC, size);
 
     let config = |name: &str, value: String| (name.to_owned(), Some(value));
-    let min_isr = view.int(setting!("transaction.state.log.min.isr"));
+    let min_isr = min_isr_of(view, &topic, setting!("transaction.state.log.min.isr"));
     topic.configs.extend([
         config("compression.type", "uncompressed".to_owned()),
-        config("min.insync.replicas", min_isr.min(topic.replication_factor.into()).to_string()),
+        config("min.insync.replicas", min_isr),
         config("unclean.leader.election.enable", "false".to_owned()),
     ]);
     topic

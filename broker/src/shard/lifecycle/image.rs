@@ -5,10 +5,11 @@ use std::sync::Arc;
 use millrace_io::ShardId;
 use millrace_replication::image::QuotaEntity;
 use millrace_replication::{BrokerId, Image, ImageDelta, ResourceType};
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::config::resources::{overridden_settings, unsupported_metadata_warnings};
 use crate::config::topic_config;
+use crate::config::{setting, shared_defaults};
 use crate::logging::target;
 use crate::shard::context::StartupState;
 use crate::shard::lifecycle::Supervisor;
@@ -56,6 +57,8 @@ impl Supervisor<'_> {
             for warning in unsupported.iter().chain(&overridden) {
                 warn!(target: target::CONFIG, "{warning}");
             }
+            self.log_disagreements();
+            self.log_default_contract();
         }
 
         self.update_quotas(&quota_entities);
@@ -89,6 +92,9 @@ impl Supervisor<'_> {
         }
 
         if self.cx.id == ShardId(0) {
+            if delta.broker_settings_changed {
+                self.log_disagreements();
+            }
             self.forget_unneeded_dirs();
             self.metadata().publish_view();
             self.metadata().report_cordoned();
@@ -100,6 +106,26 @@ impl Supervisor<'_> {
         self.coordinators().apply_delta(delta);
         self.upkeep.on(self.replicas).apply_delta(self.cx, delta);
         self.replicas.apply_delta(self.cx, self.network, delta);
+    }
+
+    /// Logs the settings on which the brokers have begun to disagree.
+    fn log_disagreements(&mut self) {
+        let current = shared_defaults::disagreements(&self.cx.view());
+        for summary in current.iter().filter(|line| !self.lifecycle.disagreements.contains(line)) {
+            warn!(target: target::CONFIG, event = "settings_differ", "the brokers differ in {summary}");
+        }
+        self.lifecycle.disagreements = current;
+    }
+
+    /// Names the fsync that a user of Apache Kafka does not expect.
+    fn log_default_contract(&self) {
+        if self.cx.setup.has_broker() && !self.cx.view().is_set(setting!("millrace.durability")) {
+            info!(
+                target: target::CONFIG,
+                "acks=all waits for an fsync while no other replica is in sync; \
+                 millrace.durability=page-cache does not, like Apache Kafka"
+            );
+        }
     }
 
     /// Applies the quotas of the `changed` entities, and in any case the replication throttles.

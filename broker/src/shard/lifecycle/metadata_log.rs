@@ -133,6 +133,8 @@ impl Supervisor<'_> {
                 | LogEvent::Wrote { .. }
                 | LogEvent::Held { .. }
                 | LogEvent::Void
+                | LogEvent::WalWanted
+                | LogEvent::StartStored
                 | LogEvent::Closed
                 | LogEvent::TxnIndexCorrupt { .. }
                 | LogEvent::RemovalFailed { .. }

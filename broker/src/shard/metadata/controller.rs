@@ -26,24 +26,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_engine::{
-    BatchBuilder, BatchFlags, BatchSpec, Log, LogEvent, Offset, ProducerRules, ReadOutcome,
-    ReadRequest, ValidatedBatch,
+    BatchBuilder, BatchFlags, BatchSpec, DeletionCause, Log, LogEvent, Offset, ProducerRules,
+    ReadOutcome, ReadRequest, ValidatedBatch,
 };
 use millrace_io::ticket::Ticket;
-use millrace_io::{Completion, IoError, IoErrorKind, Now, Op, WallMs};
+use millrace_io::{Completion, IoError, IoErrorKind, Mono, Now, Op, WallMs};
 use millrace_net::quota::{Buckets, Overdrawn, QuotaClient, QuotaEntity, Rules, UsageTotals};
 use millrace_replication::control::ControlRecord;
 use millrace_replication::controller::tier::alter_checking_downloads;
 use millrace_replication::controller::{
     self, Context, METADATA_VERSION, Refusal, TokenChange, TokenError,
 };
+use millrace_replication::defaults::SAFE_REPLICAS;
 use millrace_replication::placement::FullDirs;
 use millrace_replication::random::Random;
 use millrace_replication::{BrokerId, Image, ImageDelta, ImageDraft, Record};
 use millrace_wire::Uuid;
 use tracing::debug;
 
-use crate::config::{View, setting};
+use crate::config::{View, setting, topic_config};
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{
@@ -174,6 +175,9 @@ const SEQ_BOOTSTRAP: u32 = 4;
 /// The size limit of the bootstrap records. It allows for several hundred thousand users.
 const BOOTSTRAP_BYTES_MAX: u32 = 64 << 20;
 
+/// The longest time after the creation of a cluster for which new topics wait for its other nodes.
+const FORMING_MS_MAX: u64 = 15_000;
+
 #[derive(Debug)]
 pub(crate) struct Controller {
     setup: Arc<Setup>,
@@ -204,6 +208,8 @@ pub(crate) struct Controller {
     unregistered: Option<Registration>,
     /// Whether the pending registration must be retried, as when a full disk has space again.
     must_register_again: bool,
+    /// Until when new topics wait for the other nodes of `--join`, so that they get their replicas.
+    forming_until: Option<Mono>,
     is_closed: bool,
     bytes_since_snapshot: u64,
     /// The end offset (exclusive) of the snapshot that is being written.
@@ -236,6 +242,7 @@ impl Controller {
             directory: Uuid::ZERO,
             unregistered: None,
             must_register_again: false,
+            forming_until: None,
             is_closed: false,
             bytes_since_snapshot: 0,
             snapshot: None,
@@ -354,6 +361,9 @@ impl Controller {
         let (Some(log), Some(own)) = (&self.log, self.unregistered.clone()) else { return };
 
         let is_new = self.image.feature_level(METADATA_VERSION) == 0;
+        if is_new && self.setup.discovery.founding_peers + 1 >= SAFE_REPLICAS {
+            self.forming_until = Some(now.mono.plus_ms(FORMING_MS_MAX));
+        }
         let mut entries = Entries::default();
         if is_new
             && self.image.quorum().kraft_version == 0
@@ -361,7 +371,8 @@ impl Controller {
         {
             entries.controls = quorum::own_voter(&self.setup, self.directory);
         }
-        entries.records = controller::bootstrap(&self.image, bootstrap_records, &self.min_isr());
+        entries.records =
+            controller::bootstrap(&self.image, bootstrap_records, self.min_isr().as_deref());
 
         // The offset of the registration record becomes the broker epoch.
         let preceding_records = entries.controls.len() + entries.records.len();
@@ -383,7 +394,7 @@ impl Controller {
         } else {
             let mut records = controller::register_broker(&self.image, &request, next_offset);
             if let Some(Record::RegisterBroker(record)) = records.first_mut() {
-                record.features.extend(self.setup.own_features());
+                record.features.extend(self.setup.own_features(&self.image));
             }
             Ok(records)
         };
@@ -398,9 +409,17 @@ impl Controller {
         self.append(now, ops, Requester::Registration, entries);
     }
 
-    /// Returns `min.insync.replicas` from the static configuration.
-    fn min_isr(&self) -> String {
-        View::of(&self.setup.statics).number(setting!("min.insync.replicas")).to_string()
+    /// Returns `min.insync.replicas` from the static configuration, if it is set there.
+    fn min_isr(&self) -> Option<String> {
+        let view = View::of(&self.setup.statics);
+        let key = setting!("min.insync.replicas");
+        view.is_set(key).then(|| view.number(key).to_string())
+    }
+
+    /// Returns the `min.insync.replicas` that topics keep when eligible leader replicas are turned on.
+    fn min_isr_without_elr(&self) -> String {
+        let view = topic_config::view(&self.setup, &self.image);
+        view.number(setting!("min.insync.replicas")).to_string()
     }
 
     /// Schedules a registration with changed log directories, ahead of any queued request.
@@ -466,9 +485,27 @@ impl Controller {
         }
     }
 
+    /// Takes the oldest request that need not wait for the cluster to form.
+    fn take_request(&mut self, now: Now) -> Option<QueuedRequest> {
+        self.forming_until.take_if(|until| {
+            *until <= now.mono || self.image.live_brokers().count() >= SAFE_REPLICAS
+        });
+        if self.forming_until.is_none() {
+            return self.queue.pop_front();
+        }
+
+        let must_wait =
+            |queued: &QueuedRequest| matches!(queued.request, AdminRequest::CreateTopics(..));
+        if self.queue.iter().any(must_wait) {
+            // This starts the timer that ends the wait.
+            self.begin_brokers(now);
+        }
+        self.queue.remove(self.queue.iter().position(|queued| !must_wait(queued))?)
+    }
+
     /// Decides the next queued request. It is refused if a field of its records is too long.
     fn decide_next(&mut self, now: Now) -> Option<(Entries, PendingResponse)> {
-        let QueuedRequest { ticket, request, charge } = self.queue.pop_front()?;
+        let QueuedRequest { ticket, request, charge } = self.take_request(now)?;
         let cause = Cause::of_request(&self.image, &request);
         let mut wait_ms = 0;
         let (entries, response) = self
@@ -525,13 +562,20 @@ impl Controller {
         };
 
         let image = &*self.image;
+        // Most requests are heartbeats, which need no defaults.
+        let view = || topic_config::view(&self.setup, image);
+        let default_of =
+            |key| if matches!(request, AdminRequest::Brokers(_)) { 1 } else { view().int(key) };
         let context = Context {
             image,
             full_dirs,
             tables: &self.setup.tables,
             topic_defaults: &crate::config::tier::topic_defaults(&self.setup, image),
-            partitions_default: self.setup.topics.partitions_default,
-            replication_factor_default: self.setup.topics.replication_factor_default,
+            partitions_default: default_of(setting!("num.partitions")),
+            replication_factor_default: i16::try_from(default_of(setting!(
+                "default.replication.factor"
+            )))
+            .unwrap_or(i16::MAX),
         };
 
         let state = self.brokers.as_ref().map(|brokers| &brokers.state);
@@ -579,7 +623,7 @@ impl Controller {
             }
             AdminRequest::ChangeToken(change) => self.change_token(now.wall, change),
             AdminRequest::UpdateFeatures(updates, mode) => {
-                let min_isr = self.min_isr();
+                let min_isr = self.min_isr_without_elr();
                 let decision = controller::update_features(
                     image,
                     self.setup.node_id,
@@ -758,7 +802,7 @@ impl Controller {
         let Some(end) = self.snapshot.take() else { return };
         if is_written && let Some(log) = &mut self.log {
             // Only whole segments are deleted. The rest is deleted after the next snapshot.
-            let _ = log.advance_log_start(now, Offset(end), ops);
+            let _ = log.delete_records(now, Offset(end), DeletionCause::Snapshot, ops);
             log.end_turn(now, ops);
         }
     }
@@ -794,6 +838,8 @@ impl Controller {
             | LogEvent::Wrote { .. }
             | LogEvent::Held { .. }
             | LogEvent::Void
+            | LogEvent::WalWanted
+            | LogEvent::StartStored
             | LogEvent::Exhausted { .. }
             | LogEvent::Corrupt { .. }
             | LogEvent::TxnIndexCorrupt { .. }
@@ -830,7 +876,7 @@ impl Controller {
         }
 
         let (image, delta) = if let Some(brokers) = &mut self.brokers {
-            let delta = brokers.replay(now, base_offset, &entries.records);
+            let delta = brokers.replay(&self.setup, now, base_offset, &entries.records);
             (Arc::clone(brokers.state.image()), delta)
         } else {
             for (record, offset) in entries.records.iter().zip(base_offset..) {

@@ -117,8 +117,9 @@ fn waiting_partition(cx: &mut Context, is_kept: bool) -> Option<String> {
     let own_id = BrokerId(cx.setup.node_id);
     let image = Arc::clone(&cx.image);
     for topic in image.topics() {
-        let min_isr = cx.topics.by_id(&cx.setup, &image, topic.id).map_or(1, |info| info.min_isr);
+        let info = cx.topics.by_id(&cx.setup, &image, topic.id);
         for (index, partition) in topic.partitions().enumerate() {
+            let min_isr = info.as_ref().map_or(1, |info| info.min_isr.of(partition));
             let replicas = &partition.replicas;
             let is_waiting = partition.leader == BrokerId::NONE
                 || partition.isr.len() < min_isr.min(replicas.len())

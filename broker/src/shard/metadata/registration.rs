@@ -107,7 +107,8 @@ impl MetadataMut<'_> {
 
     fn register_with_controller(&mut self) {
         let Some(member) = &self.state.member else { return };
-        let features = supported_features().into_iter().chain(self.cx.setup.own_features());
+        let features =
+            supported_features().into_iter().chain(self.cx.setup.own_features(&self.cx.image));
         let features = features.map(|feature| Feature {
             min_supported_version: feature.min_supported_version,
             max_supported_version: feature.max_supported_version,
@@ -241,6 +242,12 @@ impl MetadataMut<'_> {
                  stopping anyway"
             );
             return self.leave();
+        }
+
+        let overdue_at = member.responded_at.plus_ms(TIMEOUT_MS.max(2 * heartbeat_ms(self.cx)));
+        if matches!(member.phase, Phase::Serving | Phase::Leaving) && overdue_at <= self.cx.now.mono
+        {
+            self.cx.send_all(|| MetadataNotice::Isolated);
         }
 
         self.notify_controller();

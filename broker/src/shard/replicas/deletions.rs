@@ -1,8 +1,8 @@
-//! Completes DeleteRecords only when all live replicas have deleted the records, so that a future
-//! leader cannot expose them again.
+//! Completes DeleteRecords only when all live replicas have stored the new start, so that neither a
+//! crash nor a future leader can expose the records again.
 //!
 //! A follower learns the leader's log start offset from a fetch response, and reports its own in
-//! the next fetch. Source: KIP-107.
+//! a fetch once that is durable. Source: KIP-107.
 //!
 //! A follower whose oldest files were removed reports the first offset that remains. The leader
 //! thereby also learns when no replica has the records that it lacks itself.
@@ -21,7 +21,7 @@ use crate::shard::replicas::leading::Role;
 use crate::shard::replicas::partitions::Partition;
 use crate::shard::replicas::reports::Reports;
 
-/// A DeleteRecords request that waits for the followers.
+/// A DeleteRecords request that waits for the disk or for the followers.
 #[derive(Clone, Copy, Debug)]
 struct Deletion {
     ticket: Ticket,
@@ -32,10 +32,21 @@ struct Deletion {
 
 impl Deletion {
     /// Returns the response, or `None` if the request keeps waiting.
-    fn result(&self, cx: &Context, role: &Role, log_start: i64) -> Option<Result<i64, ErrorCode>> {
-        let Role::Leading(leading) = role else { return Some(Err(ErrorCode::NotLeaderOrFollower)) };
+    fn result(&self, cx: &Context, partition: &Partition) -> Option<Result<i64, ErrorCode>> {
+        let log = &partition.log;
+        // The log's own write always ends, so it needs no timeout.
+        if log.stored_start_offset().0 < self.offset {
+            return None;
+        }
 
-        let deleted_to = leading.low_watermark(&cx.image, log_start);
+        let log_start = log.partition_start_offset().min(log.stored_start_offset()).0;
+        let deleted_to = match partition.replica.as_ref().map(|replica| &replica.role) {
+            None => log_start,
+            Some(Role::Leading(leading)) => leading.low_watermark(&cx.image, log_start),
+            Some(Role::Following { .. } | Role::Waiting) => {
+                return Some(Err(ErrorCode::NotLeaderOrFollower));
+            }
+        };
         if deleted_to >= self.offset {
             Some(Ok(deleted_to))
         } else if self.until <= cx.now.mono {
@@ -46,7 +57,7 @@ impl Deletion {
     }
 }
 
-/// The DeleteRecords requests of one partition that wait for the followers.
+/// The DeleteRecords requests of one partition that have no response yet.
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
     waiting: Vec<Deletion>,
@@ -57,11 +68,9 @@ impl Deletions {
         self.waiting.is_empty()
     }
 
-    /// Fails all requests, because this broker no longer leads the partition.
-    pub(super) fn fail_all(&mut self, cx: &mut Context) {
+    pub(super) fn fail_all(&mut self, cx: &mut Context, error: ErrorCode) {
         for deletion in std::mem::take(&mut self.waiting) {
-            let response = OwnerResponse::DeletedRecords(Err(ErrorCode::NotLeaderOrFollower));
-            cx.respond(deletion.ticket, response);
+            cx.respond(deletion.ticket, OwnerResponse::DeletedRecords(Err(error)));
         }
     }
 }
@@ -126,9 +135,9 @@ impl Partition {
         result: Result<i64, ErrorCode>,
         wait_ms: u64,
     ) {
-        if let (Ok(offset), Some(replica)) = (result, &mut self.replica) {
+        if let Ok(offset) = result {
             let until = cx.now.mono.plus_ms(wait_ms);
-            replica.deletions.waiting.push(Deletion { ticket, offset, until });
+            self.deletions.waiting.push(Deletion { ticket, offset, until });
             // The full periodic check is what times the request out.
             reports.request_full_check();
             self.settle_deletions(cx);
@@ -139,16 +148,14 @@ impl Partition {
 
     /// Responds to the deletions that have completed, failed or timed out.
     pub(super) fn settle_deletions(&mut self, cx: &mut Context) {
-        let Some(replica) = &mut self.replica else { return };
-        if replica.deletions.is_empty() {
+        if self.deletions.is_empty() {
             return;
         }
 
-        let log_start = self.log.partition_start_offset().0;
-        for deletion in std::mem::take(&mut replica.deletions.waiting) {
-            match deletion.result(cx, &replica.role, log_start) {
+        for deletion in std::mem::take(&mut self.deletions.waiting) {
+            match deletion.result(cx, self) {
                 Some(result) => cx.respond(deletion.ticket, OwnerResponse::DeletedRecords(result)),
-                None => replica.deletions.waiting.push(deletion),
+                None => self.deletions.waiting.push(deletion),
             }
         }
     }

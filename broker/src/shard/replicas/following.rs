@@ -978,10 +978,16 @@ fn position_of(cx: &Context, id: PartitionId, log: &Log) -> FetchPartition {
         current_leader_epoch: log.spec().leader_epoch.0,
         fetch_offset: log.log_end_offset().0,
         last_fetched_epoch: last_epoch.map_or(-1, |epoch| epoch.0),
-        log_start_offset: log.remaining_start_offset().0,
+        log_start_offset: reported_start(log).0,
         partition_max_bytes: cx.setup.replicas.bytes_max,
         ..FetchPartition::default()
     }
+}
+
+/// Returns the start that the leader learns. It acknowledges a deletion, which must be durable first.
+fn reported_start(log: &Log) -> Offset {
+    let stored = log.stored_start_offset();
+    if stored < log.log_start_offset() { stored } else { log.remaining_start_offset() }
 }
 
 /// Returns the longest prefix of `records` that consists of complete, valid batches.

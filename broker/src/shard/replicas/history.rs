@@ -35,6 +35,7 @@ impl Partition {
             DeletionCause::RetentionSize => "the log is larger than retention.bytes",
             DeletionCause::Requested if &*self.topic == SHARE_STATE_TOPIC => "they are obsolete",
             DeletionCause::Requested => "a client has sent DeleteRecords",
+            DeletionCause::Snapshot => "a snapshot replaces them",
             DeletionCause::RetentionDisk => "the disk has reached millrace.retention.disk.percent",
             DeletionCause::Leader => "the leader has deleted them",
             DeletionCause::TierRetention => "the tier exceeds retention.ms or retention.bytes",

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use millrace_engine::catch_up::CatchUp;
-use millrace_engine::{LeaderEpoch, Offset};
+use millrace_engine::{LeaderEpoch, Log, Offset};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, ShardId};
 use millrace_net::ErrorCode;
@@ -25,7 +25,6 @@ use crate::shard::context::{
 };
 use crate::shard::network::Network;
 use crate::shard::replicas::copies::{Wait, publish_waiting_copies};
-use crate::shard::replicas::deletions::Deletions;
 use crate::shard::replicas::incoming::Incoming;
 use crate::shard::replicas::inherited::InheritedBatches;
 use crate::shard::replicas::throttles::{Backlog, ThrottledSides};
@@ -80,7 +79,8 @@ pub(crate) struct Replica {
     pub(super) epoch_start: i64,
     /// This is set at the first change of the leader.
     pub(super) inherited: Option<InheritedBatches>,
-    pub(super) deletions: Deletions,
+    /// Whether this broker leads as the only member of the ISR, under the contract `auto`.
+    pub(super) syncs_acks_all: bool,
     pub(super) throttled_sides: ThrottledSides,
     /// This is set while the balancer adds the replica.
     pub(super) backlog: Option<Box<Backlog>>,
@@ -104,7 +104,7 @@ impl Replica {
             epoch_start: 0,
             inherited: None,
             incoming: None,
-            deletions: Deletions::default(),
+            syncs_acks_all: false,
             throttled_sides: ThrottledSides::default(),
             backlog: None,
             catch_up: CatchUp::default(),
@@ -124,6 +124,7 @@ impl Replica {
     fn lead(&mut self, leading: Leading, end: i64) {
         self.role = Role::Leading(Box::new(leading));
         self.is_settled = false;
+        self.syncs_acks_all = false;
         self.epoch_start = end;
         self.catch_up = CatchUp::default();
     }
@@ -205,11 +206,19 @@ impl Replica {
         }
     }
 
-    /// Fails all requests that wait for the followers, because this broker no longer leads.
-    pub(super) fn fail_waiting_requests(&mut self, cx: &mut Context) {
-        debug_assert!(!self.is_leading());
-        self.fail_held_appends(cx);
-        self.deletions.fail_all(cx);
+    /// Follows the ISR with the contract `auto`. Returns true if the leader has just become its only
+    /// member, so that the log has begun to sync what other replicas were to protect.
+    #[inline]
+    fn follow_contract(&mut self, log: &mut Log) -> bool {
+        let is_alone = matches!(&self.role, Role::Leading(leading) if leading.isr().len() == 1);
+        let syncs = is_alone && log.spec().config.syncs_only_copy;
+        let has_begun = syncs && !self.syncs_acks_all;
+
+        self.syncs_acks_all = syncs;
+        if has_begun {
+            log.sync_only_copy();
+        }
+        has_begun
     }
 
     pub(crate) const fn is_leading(&self) -> bool {
@@ -250,9 +259,10 @@ impl Replicas {
         else {
             return;
         };
-        let min_isr = min_isr_of(cx, id).max(implied_min_isr(&image, metadata));
+        let min_isr = min_isr_of(cx, id, metadata).max(implied_min_isr(&image, metadata));
 
         let Some(partition) = self.partitions.get_mut(id) else { return };
+        partition.log.set_following(partition.replica.is_some() && metadata.leader != own_id);
         if !partition.is_ready() || partition.log.is_being_truncated() {
             // This function is called again when the log is open.
             return;
@@ -358,7 +368,7 @@ impl Replicas {
         if was_leading {
             self.events.push_back(ReplicaEvent::Resigned(id));
         }
-        replica.fail_waiting_requests(cx);
+        partition.fail_waiting_requests(cx);
         self.switch_leader(cx, network, id, leader);
     }
 
@@ -386,6 +396,7 @@ impl Replicas {
         let Some(partition) = self.partitions.get_mut(id) else { return };
         let Some(replica) = &mut partition.replica else { return };
 
+        let has_begun_sync = replica.follow_contract(&mut partition.log);
         let previous = partition.log.high_watermark();
         let committed = partition.log.committed_offset().0;
         let mut proposal = None;
@@ -444,6 +455,9 @@ impl Replicas {
             self.partitions.mark_changed();
             self.wake_partition(cx, id);
         }
+        if has_begun_sync {
+            self.partitions.touch_id(id);
+        }
         if has_settled {
             self.events.push_back(ReplicaEvent::Readable(id));
         }
@@ -470,7 +484,7 @@ impl Replicas {
             let Some(replica) = &mut partition.replica else { continue };
             let log = &partition.log;
             replica.is_listed = false;
-            is_deleting |= !replica.deletions.is_empty();
+            is_deleting |= !partition.deletions.is_empty();
             if let Role::Leading(leading) = &replica.role {
                 lag = lag.max(leading.lag(log.log_start_offset().0..log.written_offset().0));
                 self.advance_replica(cx, id);
@@ -658,7 +672,7 @@ pub(super) fn lag_check(cx: &Context) -> LagCheck {
     LagCheck { now_ms: cx.now.mono.0 / 1_000_000 + 1, lag_ms_max: cx.setup.replicas.lag_ms_max }
 }
 
-fn min_isr_of(cx: &mut Context, id: PartitionId) -> usize {
+fn min_isr_of(cx: &mut Context, id: PartitionId, metadata: &Partition) -> usize {
     let info = cx.topics.by_id(&cx.setup, &cx.image, id.topic);
-    info.map_or(1, |info| info.min_isr)
+    info.map_or(1, |info| info.min_isr.of(metadata))
 }

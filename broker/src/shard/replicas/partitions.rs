@@ -37,6 +37,7 @@ use crate::shard::context::{
     Acks, Context, LOG_OWNER_BASE, Message, MessageBatch, OwnerRequest, OwnerResponse, PartitionId,
     PartitionRead,
 };
+use crate::shard::replicas::deletions::Deletions;
 use crate::shard::replicas::leading::{Replica, Role};
 use crate::shard::replicas::mirrored::read_only_response;
 use crate::shard::replicas::notices::Findings;
@@ -94,6 +95,7 @@ pub(crate) struct Partition {
     pub replica: Option<Box<Replica>>,
     /// Whether the log starts later than it was known to, until it is compared with its leader's.
     pub(super) has_moved_start: bool,
+    pub(super) deletions: Deletions,
     pub findings: Findings,
 }
 
@@ -105,6 +107,15 @@ impl Partition {
 
     pub(crate) fn is_leading(&self) -> bool {
         self.replica.as_ref().is_none_or(|replica| replica.is_leading())
+    }
+
+    /// Fails the requests that wait for the followers or the disk, because this broker no longer leads.
+    pub(super) fn fail_waiting_requests(&mut self, cx: &mut Context) {
+        if let Some(replica) = &mut self.replica {
+            debug_assert!(!replica.is_leading());
+            replica.fail_held_appends(cx);
+        }
+        self.deletions.fail_all(cx, ErrorCode::NotLeaderOrFollower);
     }
 
     pub(crate) fn is_outside_isr(&self, cx: &Context) -> bool {
@@ -476,10 +487,12 @@ impl Partitions {
             is_deleted: false,
             replica: cx.is_shared(id).then(|| Box::new(Replica::new(1))),
             has_moved_start: false,
+            deletions: Deletions::default(),
             findings: Findings::default(),
         };
         partition.join_disk_budget(cx);
         partition.log.pause_expiry(!cx.may_expire());
+        partition.log.set_following(partition.replica.is_some());
 
         let key = self.slab.insert(Box::new(partition));
         assert_eq!(LOG_OWNER_BASE + key.slot, owner, "the reserved slot was taken");
@@ -558,7 +571,8 @@ impl Replicas {
 
     /// Rejects all reads and writes of a partition until the next startup.
     fn refuse_partition(&mut self, cx: &mut Context, slot: u32) {
-        let Some(partition) = self.partitions.at(slot) else { return };
+        let Some(partition) = self.partitions.at_mut(slot) else { return };
+        partition.deletions.fail_all(cx, ErrorCode::KafkaStorageError);
         self.reports.request_full_check();
         self.followers.activate(partition.id);
 
@@ -623,11 +637,11 @@ impl Replicas {
         // An offline partition's directory is renamed as a stray when its disk returns.
         self.partitions.remove_offline(cx, id);
 
-        if let Some(partition) = self.partitions.get_mut(id)
-            && let Some(replica) = &mut partition.replica
-        {
-            replica.role = Role::Waiting;
-            replica.fail_waiting_requests(cx);
+        if let Some(partition) = self.partitions.get_mut(id) {
+            if let Some(replica) = &mut partition.replica {
+                replica.role = Role::Waiting;
+            }
+            partition.fail_waiting_requests(cx);
         }
 
         // Every shard sees the deletion of every partition.
@@ -859,6 +873,21 @@ impl Replicas {
     pub(crate) fn enforce_retention(&mut self, cx: &mut Context) {
         self.check_invariants(cx);
         self.partitions.enforce_retention(cx);
+    }
+
+    /// Syncs the logs that rely on other replicas, because those may have failed without notice.
+    #[cold]
+    pub(crate) fn sync_possible_only_copies(&mut self) {
+        let slots: Vec<u32> = self.partitions.by_id.values().map(|key| key.slot).collect();
+        for slot in slots {
+            if let Some(Partition { log, .. }) = self.partitions.at_mut(slot)
+                && log.is_running()
+                && log.spec().config.syncs_only_copy
+                && log.sync_soon()
+            {
+                self.partitions.touch(slot);
+            }
+        }
     }
 
     /// Pauses or resumes expiry in all logs, because the node has lost or gained trust in its time.

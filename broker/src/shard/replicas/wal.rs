@@ -1,4 +1,4 @@
-//! Connects the shard's logs to the write-ahead logs (WALs). Each log directory with `group-commit`
+//! Connects the shard's logs to the write-ahead logs (WALs). Each log directory with fsynced
 //! logs has one WAL, which one shard owns and creates on first use. That shard's logs call the WAL,
 //! and those of other shards send it messages (`wal/sharing.rs`).
 //!

@@ -29,6 +29,8 @@ pub(super) struct Evidence<'a> {
     pub(super) own: Clock,
     pub(super) peers: &'a [Clock],
     pub(super) reference: Option<i64>,
+    /// The time that has caused a doubt. It still counts if its node restarts with a wrong clock too.
+    pub(super) earlier: Option<i64>,
     /// The offset at which it would now be the time of the last write before this process started.
     pub(super) stored: Option<i64>,
     /// Whether further nodes are expected to report a steady clock.
@@ -87,14 +89,15 @@ impl Evidence<'_> {
         let agreed = majority(&steady).or(self.reference.filter(|offset| self.supports(*offset)));
         let latest = steady.iter().copied().max().unwrap_or(self.own.offset);
         let time = agreed.or(possible().next()).unwrap_or(latest);
-        if self.reference.is_none() && (self.awaits_peers || steady.is_empty()) {
+        let known = self.reference.or(self.earlier);
+        if known.is_none() && (self.awaits_peers || steady.is_empty()) {
             return (time, Trust::Unchecked);
         }
 
         // Only stored records make a clock credible that a majority contradicts.
         let dissent =
             if agreed.is_none() || self.stored.is_some() { possible().min() } else { None };
-        let ahead_ms = time.saturating_sub(self.reference.or(dissent).unwrap_or(time));
+        let ahead_ms = time.saturating_sub(known.or(dissent).unwrap_or(time));
         if ahead_ms <= TOLERANCE_MS.cast_signed() {
             return (time, Trust::Trusted);
         }

@@ -23,6 +23,8 @@ use super::load::{NodeLoad, rate};
 const SATURATED: f64 = 0.85;
 /// A disk that takes this long for a request is slow. A faster one can be always busy and have room.
 const SLOW_DISK_MS: f64 = 10.0;
+/// Under the default contract, a shorter fsync is named too, because Kafka would not wait for it.
+const NOTICEABLE_SYNC_MS: f64 = 2.0;
 /// A connection is limited by the network if it has data in transit for this share of the time.
 const IN_TRANSIT: f64 = 0.7;
 /// Less traffic than this, in bytes per second, says nothing about a link or a partition.
@@ -109,8 +111,9 @@ fn disk(node: &NodeLoad) -> Option<Bottleneck> {
     let id = node.id;
     let slow =
         node.disks.iter().find(|disk| disk.busy >= SATURATED && disk.operation_ms >= SLOW_DISK_MS);
+    let sync_ms_min = if node.has_default_contract { NOTICEABLE_SYNC_MS } else { SLOW_DISK_MS };
     // Checkpoints also sync, but no producer waits for them.
-    let waits_for_syncs = node.sync_ms >= SLOW_DISK_MS
+    let waits_for_syncs = node.sync_ms >= sync_ms_min
         && node.syncs_in_flight >= 0.5
         && node.append_ms >= node.sync_ms / 2.0;
     // A shard without CPU time also sees the end of an fsync late.
@@ -136,7 +139,17 @@ fn disk(node: &NodeLoad) -> Option<Bottleneck> {
     };
     let change = "Use a faster disk, add a disk to log.dirs, or add a node. `millrace tune check \
                   --bootstrap` shows whether a cgroup limits the disk.";
-    Some(Bottleneck::new(Kind::Disk, node, evidence, change))
+    let mut found = Bottleneck::new(Kind::Disk, node, evidence, change);
+
+    if node.has_default_contract && waits_for_syncs && has_cpu {
+        found.changes.push(
+            "By default, acks=all waits for an fsync while a partition has one in-sync replica. A \
+             second one removes the wait. millrace.durability=page-cache gives Kafka's behavior, \
+             in which a power loss takes acknowledged records."
+                .to_owned(),
+        );
+    }
+    Some(found)
 }
 
 fn cpu(node: &NodeLoad) -> Bottleneck {
@@ -351,6 +364,23 @@ mod tests {
             node.append_ms = 0.2;
         });
         assert_eq!(background_syncs, []);
+    }
+
+    #[test]
+    fn the_fsync_of_the_default_contract_is_named_with_the_setting_for_kafkas_behavior() {
+        let mut node = healthy();
+        wait_for_syncs(&mut node);
+        let advice = |node: &NodeLoad| decide(std::slice::from_ref(node))[0].changes.join(" ");
+        assert!(!advice(&node).contains("page-cache"));
+
+        node.sync_ms = 3.0;
+        assert!(decide(std::slice::from_ref(&node)).is_empty());
+
+        node.has_default_contract = true;
+        assert!(decide(std::slice::from_ref(&node))[0].evidence.contains("wait for fsyncs"));
+        for part in ["millrace.durability=page-cache", "Kafka's behavior", "a power loss"] {
+            assert!(advice(&node).contains(part), "{part}");
+        }
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub(super) struct NodeLoad {
     pub sync_ms: f64,
     /// The mean number of such rounds in flight.
     pub syncs_in_flight: f64,
+    /// Whether the busiest topic has the default durability contract.
+    pub has_default_contract: bool,
     /// The mean number of connections that a quota throttles.
     pub throttled: f64,
 }
@@ -97,6 +99,7 @@ impl NodeLoad {
                 / 1e6,
             sync_ms: sync_ns / growth(|sample| sample.sync_count).max(1.0) / 1e6,
             syncs_in_flight: sync_ns / elapsed_ns,
+            has_default_contract: false,
             throttled: growth(|sample| sample.throttle_ms) * 1e6 / elapsed_ns,
         })
     }

@@ -2,7 +2,6 @@
 
 use millrace_io::{Mono, Op};
 
-use crate::config::Durability;
 use crate::segment::Segment;
 
 /// The size in bytes of unflushed index entries that triggers a flush.
@@ -36,15 +35,15 @@ impl FlushPacing {
         self.index_flushed_bytes = 0;
     }
 
-    /// Returns whether an index flush is due, which the caller must then start.
+    /// Returns whether an index flush is due, which the caller must then start. `is_cached` is true
+    /// if the appends need no sync.
     #[inline]
     pub(crate) fn take_index_flush(
         &mut self,
         now: Mono,
         active: &Segment,
-        contract: Durability,
+        is_cached: bool,
     ) -> bool {
-        let is_cached = contract == Durability::PageCache;
         let lag_max = if is_cached { CACHED_INDEX_LAG_MAX } else { INDEX_LAG_MAX };
         let lags = active.bytes >= self.index_flushed_bytes + lag_max.bytes
             && now >= self.index_flushed_at.plus_ms(lag_max.ms);

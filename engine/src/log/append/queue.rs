@@ -29,6 +29,18 @@ const INFREQUENT_NS: u64 = 1_000_000_000;
 /// up half the size of every queued batch.
 pub(crate) type ProducerUndo = Option<Box<ProducerEntry>>;
 
+/// What an append's acknowledgement waits for under the page-cache contract. The other contracts
+/// sync every append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Commit {
+    /// It waits for the write, and for no sync that other appends need.
+    Write,
+    /// It waits until the batch is below [`crate::Log::committed_offset`].
+    Contract,
+    /// It waits for a sync, of the segment or of the write-ahead log.
+    Sync,
+}
+
 /// The immediate result of an accepted append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
@@ -59,7 +71,7 @@ pub(crate) struct Queued {
     pub(crate) undo: ProducerUndo,
 }
 
-/// An acknowledgement that is due once `end` is committed.
+/// An acknowledgement that is due once the data below `end` satisfies `commit`.
 #[derive(Debug)]
 pub(crate) struct Ack {
     pub(crate) ticket: u64,
@@ -67,6 +79,7 @@ pub(crate) struct Ack {
     /// The offset after the batch's last record.
     pub(crate) end: Offset,
     pub(crate) log_append_time_ms: i64,
+    pub(crate) commit: Commit,
 }
 
 /// The state of a log's append path.
@@ -78,6 +91,8 @@ pub(crate) struct Appender {
     in_flight: Vec<(BatchHeader, ProducerUndo)>,
     /// Pending acknowledgements, in ascending order of `end`.
     acks: VecDeque<Ack>,
+    /// The number of leading `acks` that are known to wait for a sync.
+    syncing_count: usize,
     /// The vector of write chunks, kept for reuse.
     spare_chunks: Vec<Bytes>,
     /// The boxes of [`ProducerUndo`] states that are no longer needed, kept for reuse.
@@ -96,6 +111,7 @@ impl Appender {
             queue: VecDeque::new(),
             in_flight: Vec::new(),
             acks: VecDeque::new(),
+            syncing_count: 0,
             spare_chunks: Vec::new(),
             spare_entries: Vec::new(),
             woken_at: Mono(0),
@@ -237,6 +253,7 @@ impl Appender {
     pub(crate) fn insert_ack(&mut self, ack: Ack) {
         let index = self.acks.partition_point(|other| other.end <= ack.end);
         self.acks.insert(index, ack);
+        self.syncing_count = self.syncing_count.min(index);
     }
 
     /// Takes the oldest acknowledgement if its batch is committed.
@@ -245,7 +262,19 @@ impl Appender {
         if self.acks.front()?.end > committed {
             return None;
         }
+        self.syncing_count = self.syncing_count.saturating_sub(1);
         self.acks.pop_front()
+    }
+
+    /// Takes the oldest acknowledgement that needs no sync, if its batch is written.
+    pub(crate) fn pop_written(&mut self, written: Offset) -> Option<Ack> {
+        while let Some(ack) = self.acks.get(self.syncing_count).filter(|ack| ack.end <= written) {
+            if ack.commit == Commit::Write {
+                return self.acks.remove(self.syncing_count);
+            }
+            self.syncing_count += 1;
+        }
+        None
     }
 
     /// Takes the acknowledgements of the batches after `kept_end`, or all if that is `None`.
@@ -254,6 +283,7 @@ impl Appender {
         kept_end: Option<Offset>,
     ) -> impl Iterator<Item = Ack> {
         let kept = kept_end.map_or(0, |end| self.acks.partition_point(|ack| ack.end <= end));
+        self.syncing_count = self.syncing_count.min(kept);
         self.acks.drain(kept..)
     }
 

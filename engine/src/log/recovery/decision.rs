@@ -19,7 +19,7 @@ pub(super) enum Shutdown {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Evidence {
     pub(super) shutdown: Shutdown,
-    /// Whether the durability contract requires fsync.
+    /// Whether the durability contract requires fsync, or a write-ahead log has entries of the log.
     pub(super) requires_sync: bool,
     /// Whether the page cache has survived since the checkpoint.
     pub(super) is_cached: bool,

@@ -120,14 +120,14 @@ impl Recovery {
     fn apply_start_marker<M>(&self, log: &mut Log, entries: &[DirEntry], ops: &mut Vec<Op<M>>) {
         let start = log.offsets.log_start();
         // A truncation knows the start, and may have lowered it.
-        let may_raise = self.is_tiered && self.opening.truncated_at.is_none();
-        let is_valid = |base: &Offset| log.segments.has(*base) && (may_raise || *base <= start);
+        let may_raise = self.opening.truncated_at.is_none();
+        let is_valid = |offset: &Offset| may_raise || *offset <= start;
         let marked = start_markers(entries).filter(is_valid).max().unwrap_or_default();
 
         log.offsets.restore_log_start(start.max(marked));
         log.deletions.start_marker = StartMarker::stored_at(marked);
-        for base in start_markers(entries).filter(|base| *base != marked) {
-            log.remove_durably(log.spec.dir.join(file_name(base, START_SUFFIX)), ops);
+        for offset in start_markers(entries).filter(|offset| *offset != marked) {
+            log.remove_durably(log.spec.dir.join(file_name(offset, START_SUFFIX)), ops);
         }
     }
 

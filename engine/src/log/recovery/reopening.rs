@@ -23,8 +23,13 @@ impl Log {
         } else {
             Previous::default()
         };
-        let contents =
-            opening.truncated_at.and_then(|end| self.known_contents(previous.kept_count, end));
+        // Only a listing of the directory removes a start marker that no longer holds.
+        let contents = match opening.truncated_at {
+            Some(end) if !self.deletions.start_marker.exceeds(opening.log_start) => {
+                self.known_contents(previous.kept_count, end)
+            }
+            Some(_) | None => None,
+        };
 
         self.reader.forget_recent();
         self.reader.clear_rebuilds();

@@ -361,7 +361,7 @@ impl Recovery {
         let synced = Offset(checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point));
         let evidence = Evidence {
             shutdown: if opening.is_clean { Shutdown::Clean } else { Shutdown::Crash },
-            requires_sync: contract != Durability::PageCache,
+            requires_sync: contract != Durability::PageCache || !opening.tails.is_empty(),
             is_cached: opening.is_same_boot,
             is_sync_pending: false,
             synced: synced.max(opening.recovery_point),

@@ -31,7 +31,9 @@ pub(crate) struct Deletions {
     pub(super) renamed_directory: Option<PathBuf>,
     /// Whether other replicas would follow this log's start.
     pub(super) is_replicated: bool,
-    /// The marker for which the deletions of a tiered log wait.
+    /// Whether another replica decides where the log starts.
+    pub(super) is_following: bool,
+    /// The marker for which deletions wait.
     pub(crate) start_marker: StartMarker,
     pub(crate) shortening: Shortening,
     /// Whether the age of segments is unknown, because the wall clock may be wrong.

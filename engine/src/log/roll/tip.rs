@@ -5,7 +5,15 @@ use millrace_io::Now;
 use crate::batch::BatchHeader;
 use crate::config::LogSpec;
 use crate::segment::Segment;
+use crate::segment::age::elapsed_ms;
 use crate::{Offset, index};
+
+/// Timestamps that lie far apart could give every batch its own segment. After `SMALL_ROLLS_MAX` small
+/// segments in a row, the next one is therefore not rolled by its timestamps for `SMALL_SEGMENT_MS`.
+/// A shorter `segment.ms` asks for many segments, and gets them.
+const SMALL_ROLLS_MAX: u8 = 3;
+const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
+const SMALL_SEGMENT_MS: u64 = 60_000;
 
 /// The state that the active segment will have once all queued batches are written.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,7 +21,11 @@ pub(crate) struct Tip {
     base: Offset,
     bytes: u64,
     first_timestamp: Option<i64>,
-    created_ms: i64,
+    /// The time of the first append if `is_beginning_known`, and otherwise of a later one.
+    began_ms: i64,
+    is_beginning_known: bool,
+    /// The number of small segments that directly precede this one.
+    small_rolls: u8,
     /// The number of batches added to this tip. It is used while the roll is still queued.
     added_batches: usize,
 }
@@ -25,7 +37,9 @@ impl Tip {
             base: active.base_offset,
             bytes: active.bytes,
             first_timestamp: active.first_timestamp(),
-            created_ms: active.touched_ms,
+            began_ms: active.touched_ms,
+            is_beginning_known: false,
+            small_rolls: 0,
             added_batches: 0,
         }
     }
@@ -44,18 +58,28 @@ impl Tip {
     #[inline]
     pub(crate) fn advance(&mut self, now: Now, header: &BatchHeader, rolls: bool) {
         if rolls {
-            *self = Self {
-                base: header.base_offset,
-                bytes: 0,
-                first_timestamp: None,
-                created_ms: now.wall.0,
-                added_batches: 0,
-            };
+            let is_small = self.bytes < SMALL_SEGMENT_BYTES;
+            let small_rolls = if is_small { self.small_rolls.saturating_add(1) } else { 0 };
+            *self = Self { base: header.base_offset, small_rolls, ..Self::default() };
+        }
+        if self.bytes == 0 {
+            self.began_ms = now.wall.0;
+            self.is_beginning_known = true;
         }
 
         self.first_timestamp.get_or_insert(header.max_timestamp);
         self.added_batches += 1;
         self.bytes += header.bytes_total() as u64;
+    }
+
+    /// Returns the time from the first to the last append to `active`. Where the first is unknown, as
+    /// after a restart, the first timestamp takes its place.
+    pub(crate) fn span_ms(&self, active: &Segment) -> u64 {
+        let first_ms = match self.first_timestamp {
+            Some(first @ 0..) if !self.is_beginning_known => first.min(self.began_ms),
+            Some(_) | None => self.began_ms,
+        };
+        elapsed_ms(first_ms, active.touched_ms)
     }
 
     /// Returns whether a batch has to start a new segment, as in Kafka's `LogSegment.shouldRoll`.
@@ -102,21 +126,24 @@ impl Tip {
             || time_bytes + new_entries * index::TIME_ENTRY_BYTES > bytes_max
     }
 
-    /// Returns whether the active segment is older than `segment.ms`, less its jitter.
+    /// Returns whether the active segment is older than `segment.ms`, less its jitter. Its timestamps
+    /// count too, so that a copy of old records gets the segments that retention needs.
     #[inline]
     fn is_old(&self, now: Now, header: &BatchHeader, spec: &LogSpec) -> bool {
-        let age_ms = match self.first_timestamp {
-            Some(first) if first >= 0 && header.max_timestamp >= 0 => {
-                header.max_timestamp.saturating_sub(first)
-            }
-            Some(_) | None => now.wall.0.saturating_sub(self.created_ms),
-        };
+        let mut age_ms = elapsed_ms(self.began_ms, now.wall.0);
+        let is_rolling_often = self.small_rolls >= SMALL_ROLLS_MAX
+            && self.bytes < SMALL_SEGMENT_BYTES
+            && age_ms < SMALL_SEGMENT_MS
+            && spec.config.segment_ms >= SMALL_SEGMENT_MS;
+        if let Some(first @ 0..) = self.first_timestamp
+            && !is_rolling_often
+        {
+            age_ms = age_ms.max(elapsed_ms(first, header.max_timestamp));
+        }
 
         let config = &spec.config;
         let jitter_max = config.segment_jitter_ms.min(config.segment_ms);
         let jitter = || jitter(spec, self.base) % jitter_max.saturating_add(1);
-        // Timestamps may go backwards.
-        let age_ms = u64::try_from(age_ms).unwrap_or(0);
         // The first comparison avoids computing the jitter for most batches.
         age_ms > config.segment_ms - jitter_max && age_ms > config.segment_ms - jitter()
     }

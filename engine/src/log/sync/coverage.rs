@@ -5,6 +5,10 @@ use std::ops::Range;
 use crate::Offset;
 use crate::log::offsets::Offsets;
 
+/// The number of appends with their own demand for a sync from which a log uses the write-ahead log.
+/// A node that only gets a few records thus never creates that large file.
+const DEMANDS_FOR_WAL: u8 = 8;
+
 /// Tracks which of a log's writes a write-ahead log (WAL) makes durable. See `log/wal_cover.rs`.
 #[derive(Debug, Default)]
 pub(crate) struct WalCoverage {
@@ -20,6 +24,8 @@ pub(crate) struct WalCoverage {
     requested_end: Offset,
     /// The offsets that are committed only once synced, regardless of the contract.
     demanded: Range<Offset>,
+    /// The number of appends that have demanded a sync since the log was idle, up to the `u8` limit.
+    demand_count: u8,
     /// The offset below which all data is durable, in the WAL or in the log's own files.
     safe: Offset,
     /// Whether the file system guarantees preallocated blocks, so segment writes may be deferred.
@@ -117,19 +123,44 @@ impl WalCoverage {
         durable < self.requested_end
     }
 
-    /// Keeps the next appended record from being committed until it is synced.
-    pub(crate) fn demand_sync(&mut self, offsets: &Offsets) {
-        let log_end = offsets.log_end();
-        // An earlier demand that is still unmet is extended.
-        let is_unmet = self.safe_offset(offsets) < self.demanded.end;
-        let start = if is_unmet { self.demanded.start.min(log_end) } else { log_end };
-        self.demanded = start..log_end.next();
+    /// Keeps these offsets from being committed until they are synced.
+    pub(crate) fn demand_sync(&mut self, range: Range<Offset>, offsets: &Offsets) {
+        self.demanded = if self.is_demand_unmet(offsets) {
+            self.demanded.start.min(range.start)..self.demanded.end.max(range.end)
+        } else {
+            range
+        };
+    }
+
+    /// Returns whether some demanded offset is not synced, and perhaps not even written.
+    #[inline]
+    pub(crate) fn is_demand_unmet(&self, offsets: &Offsets) -> bool {
+        self.safe_offset(offsets) < self.demanded.end
     }
 
     /// Returns whether written data is waiting for a sync that `demand_sync` required.
     #[inline]
     pub(crate) fn is_sync_demanded(&self, offsets: &Offsets) -> bool {
-        self.demanded.start < offsets.written() && self.safe_offset(offsets) < self.demanded.end
+        self.is_demand_unmet(offsets) && self.demanded.start < offsets.written()
+    }
+
+    /// Counts an append that has demanded a sync. Returns whether the log has now become busy.
+    pub(crate) const fn count_demand(&mut self) -> bool {
+        self.demand_count = self.demand_count.saturating_add(1);
+        self.demand_count == DEMANDS_FOR_WAL
+    }
+
+    pub(crate) const fn has_frequent_demands(&self) -> bool {
+        self.demand_count >= DEMANDS_FOR_WAL
+    }
+
+    /// Returns whether the latest append has demanded a sync, so that the next one probably will.
+    pub(crate) fn expects_demand(&self, offsets: &Offsets) -> bool {
+        self.demand_count > 0 && self.demanded.end >= offsets.log_end()
+    }
+
+    pub(crate) const fn forget_demand_count(&mut self) {
+        self.demand_count = 0;
     }
 
     /// Returns the first offset that waits for the demanded sync.

@@ -12,6 +12,7 @@ use millrace_replication::controller::{
     self, BrokerRegistrationRequest, ClusterState, FactorChange, Reassignment, ReplicaDirectory,
     ReplicaRules, automatic_move,
 };
+use millrace_replication::defaults::MinIsr;
 use millrace_replication::image::Partition;
 use millrace_replication::placement::FullDirs;
 use millrace_replication::record::{
@@ -43,7 +44,7 @@ const fn directory(id: BrokerId) -> Uuid {
 impl Rig {
     /// Returns five nodes, the first three of which have all replicas. The next round may move them.
     fn grown() -> Self {
-        let rules = ReplicaRules { min_isr: 1, unclean_election: false };
+        let rules = ReplicaRules { min_isr: MinIsr::Fixed(1), unclean_election: false };
         let mut rig = Self {
             state: ClusterState::new(Arc::new(Image::empty()), rules),
             balancer: Balancer::default(),
@@ -58,7 +59,7 @@ impl Rig {
             traffic: [1_000_000; 20],
             sizes: [GB; 20],
         };
-        rig.apply(&controller::bootstrap(rig.state.image(), None, "1"));
+        rig.apply(&controller::bootstrap(rig.state.image(), None, Some("1")));
         (1..=5).for_each(|id| rig.start(id));
 
         let rotated = |index| [0, 1, 2].map(|position| (index + position) % 3 + 1);

@@ -237,6 +237,8 @@ impl Starting {
                 | LogEvent::Wrote { .. }
                 | LogEvent::Held { .. }
                 | LogEvent::Void
+                | LogEvent::WalWanted
+                | LogEvent::StartStored
                 | LogEvent::Exhausted { .. }
                 | LogEvent::Compaction(_)
                 | LogEvent::Closed

@@ -3,6 +3,7 @@
 
 use millrace_replication::BrokerId;
 use millrace_replication::controller::*;
+use millrace_replication::defaults::MinIsr;
 use millrace_replication::report::{Condition, LogSummary, ReplicaReport};
 
 use crate::many_brokers::rig::{Cluster, Elr, SESSION_MS};
@@ -256,7 +257,7 @@ fn the_last_isr_member_leads_at_once_after_a_clean_stop() {
 fn a_new_controller_completes_the_deferred_election_of_the_last_isr_member() {
     let mut cluster = crashed_without_elr();
     cluster.start(1);
-    let rules = ReplicaRules { min_isr: 1, unclean_election: false };
+    let rules = ReplicaRules { min_isr: MinIsr::Fixed(1), unclean_election: false };
     cluster.state = ClusterState::new(cluster.state.image().clone(), rules);
 
     // The first evaluation starts the new controller's timeout.

@@ -7,6 +7,7 @@ use millrace_replication::config_key::{
     ConfigKey, ConfigKind, ConfigTables, Rule, Status, UpdateMode,
 };
 use millrace_replication::controller::*;
+use millrace_replication::defaults::MinIsr;
 use millrace_replication::image::{Endpoint, Partition};
 use millrace_replication::placement::FullDirs;
 use millrace_replication::record::{ConfigRecord, FeatureLevelRecord};
@@ -52,7 +53,7 @@ pub(crate) const fn directory(broker: i32, number: u128) -> Uuid {
 
 impl Cluster {
     pub(crate) fn empty(elr: Elr) -> Self {
-        let rules = ReplicaRules { min_isr: 1, unclean_election: false };
+        let rules = ReplicaRules { min_isr: MinIsr::Fixed(1), unclean_election: false };
         let image = std::sync::Arc::new(Image::empty());
         let mut cluster = Self {
             state: ClusterState::new(image, rules),
@@ -61,7 +62,7 @@ impl Cluster {
             processes: 0,
         };
 
-        let mut records = bootstrap(cluster.state.image(), None, "1");
+        let mut records = bootstrap(cluster.state.image(), None, Some("1"));
         if elr == Elr::Off {
             let name = "eligible.leader.replicas.version".to_owned();
             records.push(FeatureLevelRecord { name, feature_level: 0 }.into());

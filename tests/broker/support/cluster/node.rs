@@ -145,6 +145,13 @@ impl Node {
         self.is_running = true;
     }
 
+    /// Stops the node, and starts it with other arguments.
+    pub(crate) fn reconfigure(&mut self, arguments: &[&str]) {
+        self.stop();
+        self.config.arguments = arguments.iter().map(|&argument| argument.to_owned()).collect();
+        self.restart();
+    }
+
     pub(crate) fn pause(&mut self) {
         self.signal("STOP");
         self.is_running = false;

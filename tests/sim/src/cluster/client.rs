@@ -52,6 +52,10 @@ struct Stream {
     read: u64,
     /// The next offset to fetch.
     offset: i64,
+    /// The offset after the last record that was acknowledged with `acks=all`.
+    acked_end: i64,
+    /// Whether the fetch in flight was sent before the consumer was rewound.
+    is_read_obsolete: bool,
     /// The node that gets the writes until it refuses one, even if another node leads by then.
     leader: Option<usize>,
     /// When to write and to read next. Each is `u64::MAX` while its request is in flight.
@@ -129,6 +133,16 @@ impl Client {
 
     pub(super) fn has_read_all(&self) -> bool {
         self.streams.iter().all(|stream| stream.batch.is_none() && stream.read >= stream.written)
+    }
+
+    /// Permits a partition to lose what follows its last record that was acknowledged with `acks=all`,
+    /// and rewinds its consumer. Returns the offset from which records may be lost.
+    pub(super) fn permit_loss(&mut self, index: usize) -> i64 {
+        let stream = &mut self.streams[index];
+        stream.read -= stream.shipper.forget_from(stream.acked_end);
+        stream.offset = stream.offset.min(stream.acked_end);
+        stream.is_read_obsolete = stream.read_at == u64::MAX;
+        stream.acked_end
     }
 
     /// Returns the operator's next request with its node, if one is due.
@@ -256,6 +270,8 @@ impl Client {
                     Some(ErrorCode::None) => {
                         let count = stream.batch.take().map_or(0, |(_, count)| count);
                         stream.written += count;
+                        stream.acked_end =
+                            stream.acked_end.max(data.base_offset + count.cast_signed());
                     }
                     Some(
                         error @ (ErrorCode::OutOfOrderSequenceNumber
@@ -279,7 +295,9 @@ impl Client {
                     return Err(format!("line {number} needed replicas despite acks=1"));
                 }
                 if acks == -1 && data.error_code == 0 {
-                    self.streams[index].shipper.acknowledge(node, data.base_offset, number)?;
+                    let stream = &mut self.streams[index];
+                    stream.shipper.acknowledge(node, data.base_offset, number)?;
+                    stream.acked_end = stream.acked_end.max(data.base_offset + 1);
                 }
                 Ok(())
             }
@@ -299,6 +317,9 @@ impl Client {
     ) -> Result<(), String> {
         let stream = &mut self.streams[index];
         stream.read_at = next_request_at;
+        if std::mem::take(&mut stream.is_read_obsolete) {
+            return Ok(());
+        }
 
         let response =
             ReplicaResponse::read(frame, VERSION).map_err(|error| format!("fetch: {error}"))?;

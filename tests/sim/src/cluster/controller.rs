@@ -33,7 +33,7 @@ use millrace_replication::{BrokerId, ImageDraft, ResourceType, directory};
 use millrace_wire::{Reader, Uuid};
 
 use super::node::id_of;
-use super::{MS, Parameters, Plant, REPLICAS, SECOND};
+use super::{MS, Parameters, Plant, SECOND};
 use crate::link::Socket;
 
 /// The topic that the clients write to.
@@ -472,8 +472,9 @@ impl Controller {
 
         // Each partition's replicas start two nodes after those of the previous one.
         records.extend((0..PARTITIONS).zip((0..).step_by(2)).map(|(index, first)| {
-            let replicas: Vec<BrokerId> =
-                (first..first + REPLICAS).map(|node| id_of(node % self.terms.nodes)).collect();
+            let replicas: Vec<BrokerId> = (first..first + self.terms.replicas())
+                .map(|node| id_of(node % self.terms.nodes))
+                .collect();
             Record::Partition(PartitionRecord {
                 partition_id: index,
                 topic_id: TOPIC_ID,

@@ -55,7 +55,6 @@ pub(super) fn adjust(setup: &mut Setup) {
     let authorizer = setup.security.authorizer.insert(<_>::default());
     authorizer.super_users.insert(Principal::anonymous().as_str().to_owned());
 
-    setup.topics.replication_factor_default = if setup.membership.is_some() { 3 } else { 1 };
     setup.storage.metadata_snapshot_bytes = u64::MAX;
     setup.storage.checkpoint_ms = HOUR_MS;
     setup.storage.offset_files = OffsetFileIntervals {

@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// The node that controls a cluster alone has the only metadata log.
-    fn can_lose_disk(&self, index: usize) -> bool {
+    pub(super) fn can_lose_disk(&self, index: usize) -> bool {
         index < self.terms.brokers() && (index > 0 || self.terms.control != Control::First)
     }
 }

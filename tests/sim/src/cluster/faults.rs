@@ -40,6 +40,7 @@ impl Cluster {
                 }
                 Scenario::Mixed if self.rng.chance_per_mille(150) => self.stall_any_node(until),
                 Scenario::Sickness => return self.play_sickness(),
+                Scenario::Losses => return self.play_losses(),
                 Scenario::Restore => return self.restore_after_crash(),
                 Scenario::Mixed
                 | Scenario::TroubledStart

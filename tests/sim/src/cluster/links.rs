@@ -15,10 +15,11 @@ use super::script::Script;
 use super::terms::{Control, Parameters, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
+use crate::oracle::Contract;
 
 const NODES: usize = 4;
 const OBSERVER: usize = 0;
-const TOPIC: &str = "large";
+pub(super) const TOPIC: &str = "large";
 const THIN_BYTES_PER_SECOND: usize = 20_000;
 
 fn new_cluster(seed: u64) -> Cluster {
@@ -67,7 +68,7 @@ fn limit_downloads(cluster: &mut Cluster, node: usize) {
     }
 }
 
-fn until(
+pub(super) fn until(
     cluster: &mut Cluster,
     goal: &str,
     is_reached: impl Fn(&Cluster) -> bool,
@@ -82,7 +83,7 @@ fn until(
     Ok(())
 }
 
-fn produce(cluster: &mut Cluster, leader: usize, value: &[u8]) -> Result<(), String> {
+pub(super) fn produce(cluster: &mut Cluster, leader: usize, value: &[u8]) -> Result<(), String> {
     let mut batch = BatchBuilder::new(BatchSpec::default());
     batch.append(1, None, Some(value), &[]);
     let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
@@ -228,7 +229,7 @@ pub fn late_report_of_a_loss(seed: u64) -> Result<(), String> {
     let terms = Parameters {
         control: Control::First,
         has_moves: false,
-        is_synced: false,
+        contract: Contract::PageCache,
         ..Parameters::scripted(seed, 3, Scenario::Mixed)
     };
     let mut cluster = Cluster::new(terms, false);

@@ -25,6 +25,8 @@ use super::watchdog::Watchdog;
 use super::{Plant, SECOND, balance, boundaries, disaster};
 use crate::compression::{self, Monitor};
 use crate::disk_meter::DiskMeter;
+use crate::oracle::Contract;
+use crate::plan::DURABILITY;
 use crate::{moves, setup};
 
 /// The port of the first of [`LISTENERS`]. The second has the next port.
@@ -223,11 +225,9 @@ impl Node {
     }
 
     fn settings(&self) -> Vec<(&'static str, String)> {
-        let contract = if self.terms.is_synced { "group-commit" } else { "page-cache" };
         let session_ms = SESSION_MS.to_string();
         let settings = [
-            ("millrace.durability", contract),
-            ("broker.session.timeout.ms", &session_ms),
+            ("broker.session.timeout.ms", session_ms.as_str()),
             ("broker.heartbeat.interval.ms", "300"),
             ("controller.quorum.election.timeout.ms", "200"),
             ("controller.quorum.fetch.timeout.ms", "700"),
@@ -240,6 +240,12 @@ impl Node {
         ];
         let mut settings = settings.map(|(name, value)| (name, value.to_owned())).to_vec();
 
+        let contract = match self.terms.contract {
+            Contract::Auto if self.terms.plant != Plant::UnsyncedDefault => None,
+            Contract::Auto | Contract::PageCache => Some("page-cache"),
+            Contract::Durable => Some("group-commit"),
+        };
+        settings.extend(contract.map(|contract| (DURABILITY, contract.to_owned())));
         settings.extend(self.terms.merge_ms().map(|ms| ("millrace.merge.ms", ms.to_string())));
         // Every third process leaves its segments as they are, so the replicas have different forms.
         if self.terms.has_compression() && self.incarnations % 3 != 2 {
@@ -414,7 +420,7 @@ impl Node {
     /// Kills the process, which restarts at the time `until`. Under `group-commit`, the machine
     /// also loses power, which that contract must survive.
     pub(super) fn kill(&mut self, until: u64) {
-        if self.terms.is_synced {
+        if self.terms.contract == Contract::Durable {
             self.lose_power(until);
         } else {
             self.shards.clear();

@@ -17,9 +17,9 @@ use millrace_replication::controller::{ELR_VERSION, KRAFT_VERSION};
 use millrace_wire::Uuid;
 use millrace_world::Rng;
 
+use super::Parameters;
 use super::controller::{PARTITIONS, TOPIC};
 use super::node::id_of;
-use super::{Parameters, REPLICAS};
 use crate::{compression, moves};
 
 /// The kind of a request in flight.
@@ -74,7 +74,8 @@ impl Operator {
             2 => set_feature([ELR_VERSION, KRAFT_VERSION][rng.index(2)], 1),
             _ => {
                 let first = rng.index(brokers);
-                let replicas = (first..first + REPLICAS).map(|node| id_of(node % brokers).0);
+                let replicas =
+                    (first..first + terms.replicas()).map(|node| id_of(node % brokers).0);
                 // A request without replicas cancels the reassignment.
                 let replicas =
                     if rng.chance_per_mille(850) { Some(replicas.collect()) } else { None };
@@ -140,8 +141,8 @@ fn create(terms: Parameters, name: String, num_partitions: i32) -> (Operation, V
     let topic = CreatableTopic {
         name,
         num_partitions,
-        replication_factor: i16::try_from(REPLICAS).expect("few"),
-        configs: terms.topic_configs().map(config).into(),
+        replication_factor: i16::try_from(terms.replicas()).expect("few"),
+        configs: terms.topic_configs().map(config).collect(),
         ..CreatableTopic::default()
     };
     (

@@ -54,11 +54,15 @@ pub enum Plant {
     StaleDiskSpace,
     /// A node abandons a fetch after a fixed time, although its bytes are arriving.
     FetchDeadline,
+    /// The default durability contract is `page-cache`.
+    UnsyncedDefault,
+    /// By default, a partition with three replicas needs only one in sync.
+    OneInSync,
 }
 
 impl Plant {
     /// The bugs that the seeded modes can find.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::None,
         Self::HastyAck,
         Self::ForgottenEpoch,
@@ -76,6 +80,8 @@ impl Plant {
         Self::SweptBackup,
         Self::StaleDiskSpace,
         Self::FetchDeadline,
+        Self::UnsyncedDefault,
+        Self::OneInSync,
     ];
 
     /// Returns the function that plants the bug in requests between nodes, if it needs one.

@@ -9,12 +9,12 @@
 //! - Below the high watermark, all replicas have the same bytes permanently and know their epochs.
 //!   The high watermark does not decrease within an epoch, unless the replica is created again.
 //! - Every ISR member has all records below the highest high watermark so far.
-//! - No ISR member starts later than a leader has, unless the topic's own retention lets it.
+//! - No ISR member starts later than a leader has.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use millrace_engine::{BatchIter, LeaderEpoch, Log, Offset};
+use millrace_engine::{BatchHeader, BatchIter, LeaderEpoch, Log, Offset};
 use millrace_quorum::{Quorum, RoleName};
 use millrace_replication::loss::Losses;
 use millrace_replication::{BrokerId, Image};
@@ -113,6 +113,16 @@ impl Rules {
     /// Permits a node to lack committed records until it registers again.
     pub(super) fn excuse(&mut self, index: usize) {
         self.excused.push(self.registration(index));
+    }
+
+    /// Permits a partition to lose its committed records from `end` on.
+    pub(super) fn permit_loss(&mut self, partition: i32, end: i64) {
+        let committed = self.committed.entry(partition).or_default();
+        let kept = BatchIter::new(&committed.bytes).map(|batch| batch.header);
+        let kept: Vec<_> = kept.take_while(|header| header.base_offset.0 < end).collect();
+
+        committed.end = kept.last().map_or(0, |header| header.next_offset().0);
+        committed.bytes.truncate(kept.iter().map(BatchHeader::bytes_total).sum());
     }
 
     pub(super) const fn set_stale(&mut self, index: Option<usize>) {
@@ -336,7 +346,7 @@ impl Rules {
                     self.newest.topic_by_id(topic.id).and_then(|topic| topic.partition(index));
                 current.is_some_and(|partition| partition.isr.contains(&id))
             };
-            if start > highest && is_in_isr() && !may_expire_alone(log) && !self.is_excused(node) {
+            if start > highest && is_in_isr() && !self.is_excused(node) {
                 return Err(format!(
                     "{name}-{index}: {id} is in sync from {start}, not from {highest}"
                 ));
@@ -345,7 +355,7 @@ impl Rules {
         Ok(())
     }
 
-    fn is_excused(&self, node: &Node) -> bool {
+    pub(super) fn is_excused(&self, node: &Node) -> bool {
         self.excused.contains(&self.registration(node.index)) || self.is_stale(node.index)
     }
 
@@ -354,7 +364,9 @@ impl Rules {
     fn check_isr(&self, node: &Node) -> Result<(), String> {
         let id = id_of(node.index);
         for (index, log) in node.logs() {
-            let end = log.committed_offset().0;
+            // A leader that becomes the only member syncs its records before it commits them again.
+            let is_syncing = log.spec().config.syncs_only_copy;
+            let end = if is_syncing { log.written_offset().0 } else { log.committed_offset().0 };
             let high_watermark = self.committed.get(&index).map_or(0, |prefix| prefix.end);
             let is_in_isr = || {
                 partitions_of(&self.newest)
@@ -368,17 +380,6 @@ impl Rules {
         }
         Ok(())
     }
-}
-
-/// Whether a follower may have applied `retention.ms` or `retention.bytes` before its leader, as in Kafka.
-fn may_expire_alone(log: &Log) -> bool {
-    const DAY_MS: u64 = 86_400_000;
-
-    let config = &log.spec().config;
-    let is_short =
-        config.retention_bytes.is_some() || config.retention_ms.is_some_and(|ms| ms < DAY_MS);
-    // The default of a week passes only while a cluster is off, and then all records expire.
-    config.cleanup_delete && (is_short || log.log_start_offset() == log.log_end_offset())
 }
 
 /// Returns the offsets and the leader epoch of each batch.

@@ -8,6 +8,7 @@
 //! The clients and the invariants of the other cluster runs are active too.
 
 mod copying;
+pub mod durability;
 mod outages;
 mod requests;
 pub mod retention;
@@ -20,7 +21,7 @@ use millrace_world::Rng;
 use super::controller::{self, TOPIC};
 use super::node::Node;
 use super::script::Script;
-use super::terms::{Control, Scenario};
+use super::terms::{Control, Scenario, contract};
 use super::tier::Checked;
 use super::{Cluster, HEALING_NS, MS, Parameters, Plant, REPLICAS, SECOND};
 use crate::outcome::Outcome;
@@ -125,7 +126,7 @@ impl Run {
         let terms = Parameters {
             plant,
             control,
-            is_synced: rng.chance_per_mille(250),
+            contract: contract(seed, rng.chance_per_mille(250)),
             has_moves: false,
             ..Parameters::scripted(seed, nodes, Scenario::Service)
         };

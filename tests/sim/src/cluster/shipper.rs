@@ -45,6 +45,11 @@ impl Shipper {
         self.latest_by_node.remove(&node);
     }
 
+    /// Forgets the offsets from `end` on, and returns how many of them the idempotent producer had.
+    pub(super) fn forget_from(&mut self, end: i64) -> u64 {
+        self.by_offset.split_off(&end).into_values().filter(Option::is_none).count() as u64
+    }
+
     /// Checks that an offset has what it had when it was acknowledged or read before.
     pub(super) fn observe(&mut self, offset: i64, line: Option<u64>) -> Result<(), String> {
         match self.by_offset.insert(offset, line) {

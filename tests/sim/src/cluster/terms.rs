@@ -3,6 +3,8 @@
 use millrace_world::Rng;
 
 use super::{Plant, REPLICAS, SECOND, balance, controller};
+use crate::oracle::Contract;
+use crate::plan::has_default_durability;
 
 /// Which nodes are the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub(super) enum Scenario {
     AllDown,
     /// A follower loses what it had not synced, again and again, while changes of ISRs are slow.
     Amnesia,
+    /// With default settings, one node at a time loses its power or its disk (`losses.rs`).
+    Losses,
     /// The links of a voter that does not lead come and go.
     Flapping,
     /// All nodes crash, and one comes back with a wiped disk or an older copy of it.
@@ -75,14 +79,25 @@ pub struct Parameters {
     pub(super) scenario: Scenario,
     /// How long faults are injected, in ns. In a few seeds they outlast the longest timeouts.
     pub(super) troubled: u64,
-    /// Topics are under `group-commit`, and a machine that dies loses its power.
-    pub(super) is_synced: bool,
+    /// The topics' contract. If it is `Durable`, a machine that dies loses its power.
+    pub(super) contract: Contract,
     pub(super) has_transactions: bool,
     pub(super) has_share_group: bool,
     /// The cluster starts without eligible leader replicas, as those of earlier versions did.
     pub(super) is_legacy: bool,
     /// Every node has two disks, between which the operator moves replicas.
     pub(super) has_moves: bool,
+}
+
+/// Returns the default contract if the seed has it, and otherwise one of the two that need a setting.
+pub(super) const fn contract(seed: u64, is_synced: bool) -> Contract {
+    if has_default_durability(seed) {
+        Contract::Auto
+    } else if is_synced {
+        Contract::Durable
+    } else {
+        Contract::PageCache
+    }
 }
 
 impl Parameters {
@@ -128,7 +143,7 @@ impl Parameters {
             control,
             scenario,
             troubled: 0,
-            is_synced: seed % 3 == 1,
+            contract: contract(seed, seed % 3 == 1),
             has_transactions: false,
             is_legacy: false,
             has_moves: seed % 5 == 2,
@@ -145,6 +160,7 @@ impl Parameters {
                 self.scenario,
                 Scenario::TroubledStart
                     | Scenario::Sickness
+                    | Scenario::Losses
                     | Scenario::Balance
                     | Scenario::Service
             )
@@ -172,10 +188,31 @@ impl Parameters {
             && !matches!(self.scenario, Scenario::Measured | Scenario::Balance)
     }
 
+    /// Whether a partition with three replicas needs two in sync without any setting.
+    pub(super) fn has_eligible_leader_replicas(&self) -> bool {
+        self.control != Control::Played && !self.is_legacy
+    }
+
+    /// Returns the number of replicas of the clients' topic.
+    pub(super) fn replicas(&self) -> usize {
+        if self.scenario == Scenario::Losses && self.seed % 5 < 3 { 2 } else { REPLICAS }
+    }
+
     /// Returns the settings of the clients' topic.
-    pub(super) const fn topic_configs(&self) -> [(&'static str, &'static str); 2] {
+    pub(super) fn topic_configs(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let has_default_min_isr = self.scenario == Scenario::Losses
+            || self.contract == Contract::Auto && self.has_eligible_leader_replicas();
+        let min_isr = if !has_default_min_isr {
+            Some("2")
+        } else if self.plant == Plant::OneInSync {
+            Some("1")
+        } else {
+            None
+        };
+
         let segment_ms = if self.has_compression() { "300" } else { "1500" };
-        [("min.insync.replicas", "2"), ("segment.ms", segment_ms)]
+        let min_isr = min_isr.map(|count| ("min.insync.replicas", count));
+        min_isr.into_iter().chain([("segment.ms", segment_ms)])
     }
 
     /// Derives the naming from the seed. The residues are among those that select each `control`.
@@ -208,6 +245,9 @@ impl Parameters {
     fn new(seed: u64, plant: Plant, control: Control, special: Scenario) -> Self {
         let mut rng = Rng::new(seed);
         let scenario = match rng.below(10) {
+            _ if has_default_durability(seed) && Rng::new(!seed).chance_per_mille(500) => {
+                Scenario::Losses
+            }
             0 => special,
             1 => Scenario::TroubledStart,
             2 => Scenario::AllDown,
@@ -231,15 +271,18 @@ impl Parameters {
             control,
             scenario,
             troubled: if rng.chance_per_mille(5) { 60 * SECOND } else { 3 * SECOND },
-            is_synced: rng.chance_per_mille(333)
-                && !matches!(scenario, Scenario::Amnesia | Scenario::Restore),
+            contract: contract(
+                seed,
+                rng.chance_per_mille(333)
+                    && !matches!(scenario, Scenario::Amnesia | Scenario::Restore),
+            ),
             has_transactions: rng.chance_per_mille(transactions_rate)
                 && !matches!(
                     scenario,
                     Scenario::TroubledStart | Scenario::Restore | Scenario::Sickness
                 ),
             has_share_group: false,
-            is_legacy: rng.chance_per_mille(400),
+            is_legacy: rng.chance_per_mille(400) && scenario != Scenario::Losses,
             has_moves: false,
         }
     }
@@ -248,6 +291,11 @@ impl Parameters {
     #[must_use]
     pub const fn with_sick_node(self) -> Self {
         Self { scenario: Scenario::Sickness, has_transactions: false, ..self }
+    }
+
+    /// Whether nodes with default settings lose their power and their disks.
+    pub fn has_losses(&self) -> bool {
+        self.scenario == Scenario::Losses
     }
 
     /// Adds moves between log directories.

@@ -9,7 +9,7 @@ use super::ledger::GroupSpec;
 use super::member::{self, Fault, OffsetVersions, Protocol, Subscription};
 use super::modern::Modern;
 use super::writer::Task;
-use crate::plan::MS;
+use crate::plan::{DURABILITY, MS, has_default_durability};
 
 /// The largest number of topics.
 const TOPICS: usize = 3;
@@ -27,6 +27,8 @@ pub struct Profile {
     pub(super) partitions: u64,
     /// Whether a client deletes offsets and groups.
     pub(super) erases: bool,
+    /// The durability setting of the topics, unless they have the default.
+    pub(super) durability: Option<&'static str>,
     pub(super) pause_max: u64,
     /// The number of bytes by which a coordinator's log grows between snapshots.
     pub snapshot_bytes: u64,
@@ -78,7 +80,7 @@ impl Profile {
             (0..count).map(|index| format!("group-topic-{index}")).collect();
         // The classic protocol has no topic ids, so a run that recreates a topic does not use it.
         let recreates = rng.chance_per_mille(250);
-        let is_durable = rng.chance_per_mille(500);
+        let is_durable = rng.chance_per_mille(500) || has_default_durability(seed);
         let session_ms = rng.between(100, 1_000);
         let heartbeat_ms = rng.between(10, session_ms / 3);
         // The clock jumps by up to an hour, and otherwise a run takes some seconds.
@@ -126,7 +128,11 @@ impl Profile {
         }
 
         let partitions = rng.between(1, 4);
-        let mut settings = settings(rng, is_durable, session_ms, heartbeat_ms);
+        let mut settings = settings(rng, session_ms, heartbeat_ms);
+        if !has_default_durability(seed) {
+            let contract = if is_durable { "group-commit" } else { "page-cache" };
+            settings.push((DURABILITY, contract.to_owned()));
+        }
         settings.push(("offsets.topic.num.partitions", partitions.to_string()));
         settings.push(("offsets.retention.minutes", retention_minutes.to_string()));
         let check_ms = rng.between(20, 1_000).to_string();
@@ -149,6 +155,7 @@ impl Profile {
             pause_max: rng.between(1, 40) * MS,
             partitions,
             erases,
+            durability: (!has_default_durability(seed)).then_some("group-commit"),
             snapshot_bytes: [1, 500, 5_000, 50_000][rng.index(4)],
             settings,
         })
@@ -165,12 +172,7 @@ impl Profile {
     }
 }
 
-fn settings(
-    rng: &mut Rng,
-    is_durable: bool,
-    session_ms: u64,
-    heartbeat_ms: u64,
-) -> Vec<(&'static str, String)> {
+fn settings(rng: &mut Rng, session_ms: u64, heartbeat_ms: u64) -> Vec<(&'static str, String)> {
     let mut settings = vec![
         ("group.min.session.timeout.ms", "10".to_owned()),
         ("group.initial.rebalance.delay.ms", [0, 50, 300][rng.index(3)].to_string()),
@@ -181,9 +183,6 @@ fn settings(
         ("group.consumer.assignment.interval.ms", [0, 0, 100, 1000][rng.index(4)].to_string()),
     ];
 
-    if is_durable {
-        settings.push(("millrace.durability", "group-commit".to_owned()));
-    }
     if rng.chance_per_mille(700) {
         // The offsets topic rolls often and is compacted again and again while groups run.
         settings.push(("log.roll.ms", rng.between(100, 2_000).to_string()));

@@ -97,19 +97,27 @@ pub(super) struct Writer {
     identity: Option<(ProducerId, i16)>,
     /// The batch that is not acknowledged.
     current: Option<Batch>,
+    /// The durability setting of the topics, unless they have the default.
+    durability: Option<&'static str>,
     pause_max: u64,
     is_draining: bool,
 }
 
 impl Writer {
     /// Creates a writer. `tasks` must be sorted by time.
-    pub(super) fn new(tasks: Vec<(u64, Task)>, pause_max: u64, rng: Rng) -> Self {
+    pub(super) fn new(
+        tasks: Vec<(u64, Task)>,
+        durability: Option<&'static str>,
+        pause_max: u64,
+        rng: Rng,
+    ) -> Self {
         Self {
             rng,
             link: None,
             in_flight: None,
             wake: 0,
             tasks: tasks.into(),
+            durability,
             is_repeat: false,
             identity: None,
             current: None,
@@ -184,7 +192,7 @@ impl Writer {
             && at <= world.time()
             && self.current.is_none()
         {
-            send_task(world, link, topics, task);
+            send_task(world, link, topics, task, self.durability);
             return Some(Call::Task(task));
         }
 
@@ -392,18 +400,24 @@ impl Writer {
     }
 }
 
-fn send_task<M>(world: &mut World<M>, link: &mut Link, topics: &[Topic], task: Task) {
+fn send_task<M>(
+    world: &mut World<M>,
+    link: &mut Link,
+    topics: &[Topic],
+    task: Task,
+    durability: Option<&str>,
+) {
     match task {
         Task::Create(topic, count) => {
-            let durable = CreatableTopicConfig {
+            let config = |contract: &str| CreatableTopicConfig {
                 name: "millrace.durability".to_owned(),
-                value: Some("group-commit".to_owned()),
+                value: Some(contract.to_owned()),
             };
             let topic = CreatableTopic {
                 name: topics[topic].name.clone(),
                 num_partitions: i32::try_from(count).expect("few partitions"),
                 replication_factor: 1,
-                configs: vec![durable],
+                configs: durability.map(config).into_iter().collect(),
                 ..CreatableTopic::default()
             };
             let topics = vec![topic];

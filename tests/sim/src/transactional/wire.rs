@@ -27,7 +27,7 @@ use millrace_transactions::records::transaction_log_key::TransactionLogKey;
 use millrace_transactions::records::transaction_log_value::TransactionLogValue;
 use millrace_wire::Writer;
 
-use super::Profile;
+use super::{Configured, Profile};
 use crate::setup::LOG_DIR;
 
 /// The topic's name.
@@ -76,6 +76,7 @@ pub(super) fn directory(topic: &str, index: i32) -> PathBuf {
 pub(super) fn create_topics_request(profile: &Profile) -> CreateTopicsRequest {
     let min_isr = if profile.replicas > 1 { "2" } else { "1" };
     let common = [("millrace.durability", "group-commit"), ("min.insync.replicas", min_isr)];
+    let common = if profile.configured == Configured::None { &[] } else { &common[..] };
     let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
         name: (*name).to_owned(),
         value: Some((*value).to_owned()),
@@ -92,9 +93,9 @@ pub(super) fn create_topics_request(profile: &Profile) -> CreateTopicsRequest {
     let busy = [compact, ("segment.ms", "150"), ("min.cleanable.dirty.ratio", "0")];
     let ledger = if profile.is_compacted { &busy[..] } else { &[] };
     let mut states = topic(STATES, STATE_PARTITIONS, &[compact]);
-    states
-        .configs
-        .retain(|config| profile.are_states_synced || config.name != "millrace.durability");
+    if profile.configured == Configured::AllButStates {
+        states.configs.retain(|config| config.name != "millrace.durability");
+    }
     let mut topics = vec![states, topic(TOPIC, PARTITIONS, ledger)];
     topics.extend(profile.offsets.map(|partitions| topic(OFFSETS, partitions, &[compact])));
     CreateTopicsRequest { topics, timeout_ms: 10_000, validate_only: false }

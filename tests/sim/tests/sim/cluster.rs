@@ -1,7 +1,7 @@
 //! Runs a few cluster seeds under `cargo test`. Use `millrace-sim --cluster` or `--quorum` to run
 //! more.
 
-use millrace_sim::cluster::{Parameters, Plant, exhaustion, play};
+use millrace_sim::cluster::{Parameters, Plant, divergence, exhaustion, play};
 
 const SEEDS: u64 = 60;
 /// How many seeds a planted bug may survive. The rarest one shows in about one seed of 500.
@@ -43,22 +43,19 @@ fn count_in_trace(terms: Parameters, text: &str) -> usize {
 /// A former leader has unreplicated records, and its successor restarts after a crash.
 #[test]
 fn follower_that_sets_its_log_aside_after_a_possible_loss_recovers() {
-    let terms = Parameters::of_quorum(1_799_105_426_509_102, Plant::None);
-    assert_eq!(count_in_trace(terms, "possibly committed offsets"), 1);
+    assert_eq!(divergence::successor_has_committed(0), Ok(()));
 }
 
 /// The successor has committed older records at the same offsets, and a crash resets its high watermark.
 #[test]
 fn deposed_leader_does_not_replace_committed_records_with_its_own() {
-    let terms = Parameters::of_share_group(1_799_120_474_170_983);
-    assert_eq!(count_in_trace(terms, "has other records in their place"), 1);
+    assert_eq!(divergence::successor_has_older_records(0), Ok(()));
 }
 
 /// The leader that committed other records has died, and its successor's high watermark is below them.
 #[test]
 fn possibly_committed_records_do_not_replace_those_that_a_new_leader_has_inherited() {
-    let terms = Parameters::of_quorum(1_799_428_036_259_428, Plant::None);
-    assert_eq!(count_in_trace(terms, "has other records in their place"), 1);
+    assert_eq!(divergence::successor_has_inherited(0), Ok(()));
 }
 
 #[test]

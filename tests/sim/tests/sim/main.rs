@@ -9,6 +9,7 @@ mod crashes;
 mod descriptors;
 mod disaster;
 mod disk_space;
+mod durability;
 mod forecast;
 mod full_disk;
 mod gaps;

@@ -86,6 +86,16 @@ fn stalled_copies_do_not_make_the_partitions_that_are_in_sync_pay() {
 }
 
 #[test]
+fn a_follower_never_deletes_by_its_own_retention_check() {
+    check(15);
+}
+
+#[test]
+fn rolling_reboots_with_clocks_a_year_ahead_expire_nothing() {
+    check(16);
+}
+
+#[test]
 fn background_work_never_fills_a_disk() {
     for seed in 0..2 {
         let outcome = millrace_sim::cluster::service::space::play(seed, None);

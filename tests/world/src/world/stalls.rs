@@ -24,6 +24,11 @@ impl<M> World<M> {
         self.disk_stall = Some(stall);
     }
 
+    /// Keeps new fsyncs of files from beginning before `until`. Writes to the page cache continue.
+    pub const fn stall_syncs(&mut self, until: u64) {
+        self.syncs_stalled_until = until;
+    }
+
     /// Keeps a shard from running before `until`.
     pub fn stall_shard(&mut self, shard: ShardId, until: u64) {
         let busy_until = &mut self.shards[index(shard)].busy_until;
@@ -48,6 +53,10 @@ impl<M> World<M> {
     /// Returns when the disk begins an operation that is submitted now. A write to a stalled disk
     /// also stalls its shard if the stall `blocks_shards`.
     pub(super) fn start_time(&mut self, shard: ShardId, op: &Op<M>) -> u64 {
+        if matches!(op, Op::Sync { .. }) && self.time < self.syncs_stalled_until {
+            return self.syncs_stalled_until;
+        }
+
         let Some(&DiskStall { until, blocks_shards, .. }) = self.current_stall() else {
             return self.time;
         };

@@ -7,6 +7,7 @@ use millrace_share::SHARE_STATE_TOPIC;
 use millrace_transactions::TRANSACTION_TOPIC;
 use millrace_wire::Uuid;
 
+use crate::config::setting;
 use crate::shard::api::Handler;
 use crate::shard::api::requests::{Pending, Then};
 use crate::shard::context::{AdminRequest, AdminResponse, BrokerRequest, Control, OFFSETS_TOPIC};
@@ -146,28 +147,21 @@ impl Handler<'_> {
 
     /// Returns the specification with which a topic is auto-created.
     fn implicit_topic(&self, name: &str) -> NewTopic {
-        const CONTROLLER_DEFAULT: i16 = -1;
+        const CONTROLLER_DEFAULT: i32 = -1;
 
-        let setup = &self.cx.setup;
-        // As in Kafka, the controller's defaults apply only where this broker has none of its own.
-        let is_set = |name| setup.statics.get(name).is_some();
+        // As in Kafka, the controller's defaults apply only where the brokers have none of their own.
+        let view = self.cx.view();
+        let value = |key| if view.is_set(key) { view.int(key) } else { CONTROLLER_DEFAULT };
         match name {
-            OFFSETS_TOPIC => offsets_topic::new_topic(&self.cx.view(), &self.cx.image),
-            SHARE_STATE_TOPIC => shares::new_topic(&self.cx.view(), &self.cx.image),
-            TRANSACTION_TOPIC => transactions_topic::new_topic(&self.cx.view(), &self.cx.image),
+            OFFSETS_TOPIC => offsets_topic::new_topic(&view, &self.cx.image),
+            SHARE_STATE_TOPIC => shares::new_topic(&view, &self.cx.image),
+            TRANSACTION_TOPIC => transactions_topic::new_topic(&view, &self.cx.image),
             _ => NewTopic {
                 name: name.to_owned(),
                 id: Uuid::ZERO,
-                partitions: if is_set("num.partitions") {
-                    setup.topics.partitions_default
-                } else {
-                    i32::from(CONTROLLER_DEFAULT)
-                },
-                replication_factor: if is_set("default.replication.factor") {
-                    setup.topics.replication_factor_default
-                } else {
-                    CONTROLLER_DEFAULT
-                },
+                partitions: value(setting!("num.partitions")),
+                replication_factor: i16::try_from(value(setting!("default.replication.factor")))
+                    .unwrap_or(i16::MAX),
                 assignments: Vec::new(),
                 configs: Vec::new(),
             },

@@ -88,7 +88,8 @@ impl Handler<'_> {
         }
 
         let view = self.cx.view();
-        let configs = describe::describe_topic(&view, Some(&created.configs), None);
+        let replicas = usize::from(created.replication_factor.unsigned_abs());
+        let configs = describe::describe_topic(&view, Some(&created.configs), replicas, None);
         // Values that the client supplied are returned verbatim.
         let supplied = |name: &String| created.configs.get(name).cloned();
         let configs = configs.into_iter().map(|config| CreatableTopicConfigs {

@@ -26,7 +26,7 @@ impl Handler<'_> {
         let by_name = |name| DeleteTopicState { name: Some(name), topic_id: Uuid::ZERO };
         let topics: Vec<DeleteTopicState> =
             body.topic_names.into_iter().map(by_name).chain(body.topics).collect();
-        if !self.cx.setup.topics.delete_topics {
+        if !self.cx.settings.deletes_topics {
             let error = if to.version < DISABLED_ERROR_FROM {
                 ErrorCode::InvalidRequest
             } else {

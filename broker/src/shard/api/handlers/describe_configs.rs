@@ -80,7 +80,7 @@ impl Handler<'_> {
         match ResourceType::from_id(resource.resource_type) {
             Some(ResourceType::Topic) => {
                 self.check_topic(name)?;
-                Ok(describe::describe_topic(&view, self.cx.image.topic_config(name), wanted))
+                Ok(describe::describe_stored_topic(&view, &self.cx.image, name, wanted))
             }
             Some(ResourceType::Broker) if name.is_empty() => {
                 Ok(describe::describe_cluster(self.cx.image.cluster_config(), wanted))

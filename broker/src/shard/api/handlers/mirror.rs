@@ -68,7 +68,7 @@ impl Handler<'_> {
             return Err((ErrorCode::ClusterAuthorizationFailed, reason));
         }
 
-        if matches!(query.action, Action::DeleteWithTopics) && !self.cx.setup.topics.delete_topics {
+        if matches!(query.action, Action::DeleteWithTopics) && !self.cx.settings.deletes_topics {
             let reason = "delete.topic.enable is false".to_owned();
             return Err((ErrorCode::TopicDeletionDisabled, reason));
         }

@@ -103,7 +103,7 @@ impl Waiting {
 
     #[inline]
     const fn required_acks(&self) -> Acks {
-        if self.acks == 1 { Acks::Leader } else { Acks::All }
+        if self.acks == -1 { Acks::All } else { Acks::Leader }
     }
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millrace_engine::Durability;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now};
@@ -21,7 +20,7 @@ use crate::shard::context::{
     Context, OwnerRequest, OwnerResponse, PartitionId, Recipient, TokenOwner,
 };
 use crate::shard::coordinators::offsets_topic::{
-    Entry, SizeSettings, coordinator_partition_of, internal_topic,
+    Entry, SizeSettings, coordinator_partition_of, internal_topic, min_isr_of,
 };
 use crate::shard::coordinators::runtime::{Event, StateMachine};
 use crate::shard::coordinators::{CoordinatorsMut, Pending, transactions_topic};
@@ -54,13 +53,11 @@ pub(crate) fn new_topic(view: &View<'_>, image: &Image) -> NewTopic {
     };
     let mut topic = internal_topic(view, image, SHARE_STATE_TOPIC, size);
 
-    let min_isr = view
-        .int(setting!("share.coordinator.state.topic.min.isr"))
-        .min(topic.replication_factor.into());
+    let min_isr = min_isr_of(view, &topic, setting!("share.coordinator.state.topic.min.isr"));
     let configs = [
         ("cleanup.policy", "delete"),
         ("compression.type", "producer"),
-        ("min.insync.replicas", &min_isr.to_string()),
+        ("min.insync.replicas", &min_isr),
         ("retention.bytes", "-1"),
         ("retention.ms", "-1"),
     ];
@@ -185,8 +182,7 @@ impl CoordinatorsMut<'_> {
                 Effect::Append { share: share_key, key, value, needs_sync } => {
                     // An acknowledgement is as durable as the record that it acknowledges.
                     let topic = cx.topics.by_id(&cx.setup, &cx.image, share_key.topic);
-                    let is_synced = topic
-                        .is_some_and(|topic| topic.log_config.contract() != Durability::PageCache);
+                    let is_synced = topic.is_some_and(|topic| replicas.is_weaker_than(id, &topic));
                     if needs_sync || is_synced {
                         replicas.demand_sync(id);
                     }

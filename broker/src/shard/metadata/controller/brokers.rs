@@ -13,11 +13,12 @@ use millrace_replication::controller::{
     self, BrokerRegistrationRequest, ClusterState, HealthReport, HeartbeatRequest, Heartbeats,
     Refusal, RegistrationRequest, ReplicaRules, supported_features,
 };
+use millrace_replication::defaults::{self, MinIsr};
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 use millrace_wire::Uuid;
 use tracing::warn;
 
-use crate::config::{View, setting, topic_config};
+use crate::config::{View, setting, shared_defaults, topic_config};
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{
@@ -98,16 +99,12 @@ pub(super) const fn ms(now: Now) -> u64 {
 impl Brokers {
     fn new(setup: &Setup, image: &Arc<Image>, now: Now) -> Self {
         let view = View::of(&setup.statics);
-        let rules = ReplicaRules {
-            min_isr: view.int(setting!("min.insync.replicas")),
-            unclean_election: view.flag(setting!("unclean.leader.election.enable")),
-        };
         let session_ms = view.unsigned(setting!("broker.session.timeout.ms"));
         let mut heartbeats = new_heartbeats(&view, session_ms);
         heartbeats.follow(image, ms(now));
 
         Self {
-            state: ClusterState::new(Arc::clone(image), rules),
+            state: ClusterState::new(Arc::clone(image), replica_rules(setup, image)),
             heartbeats,
             session_ms,
             checked_ms: ms(now),
@@ -123,7 +120,13 @@ impl Brokers {
     }
 
     /// Replays records into the next image.
-    pub(super) fn replay(&mut self, now: Now, first_offset: i64, records: &[Record]) -> ImageDelta {
+    pub(super) fn replay(
+        &mut self,
+        setup: &Setup,
+        now: Now,
+        first_offset: i64,
+        records: &[Record],
+    ) -> ImageDelta {
         // The records were derived from this state, so replaying them cannot fail.
         let delta = self.state.replay(first_offset, records).unwrap_or_else(|error| {
             panic!("the controller cannot replay a record that it made: {error}")
@@ -131,7 +134,18 @@ impl Brokers {
         if delta.brokers_changed {
             self.heartbeats.follow(self.state.image(), ms(now));
         }
+        if delta.broker_settings_changed {
+            self.state.set_rules(replica_rules(setup, self.state.image()));
+        }
         delta
+    }
+}
+
+fn replica_rules(setup: &Setup, image: &Image) -> ReplicaRules {
+    let view = topic_config::view(setup, image);
+    ReplicaRules {
+        min_isr: view.min_isr(None),
+        unclean_election: view.flag(setting!("unclean.leader.election.enable")),
     }
 }
 
@@ -200,7 +214,10 @@ impl Controller {
         let Some(brokers) = &mut self.brokers else { return Ok(Vec::new()) };
         let request = RegistrationRequest {
             broker,
-            features: supported_features().into_iter().chain(self.setup.own_features()).collect(),
+            features: supported_features()
+                .into_iter()
+                .chain(self.setup.own_features(&self.image))
+                .collect(),
             cordoned_log_dirs: None,
             previous_epoch,
         };
@@ -385,12 +402,16 @@ impl Controller {
             return Some((recovery, Cause::ReplicaReport));
         }
 
-        // A controller that is no broker may not have the brokers' value.
-        if brokers.min_isr_ms <= ms(now) && self.setup.has_broker() {
+        if brokers.min_isr_ms <= ms(now) {
             let image = brokers.state.image();
-            let own =
-                || topic_config::view(&self.setup, image).int(setting!("min.insync.replicas"));
-            let records = controller::plan_common_min_isr(image, own);
+            let records = controller::plan_common_min_isr(image, || {
+                // A controller that is no broker knows only the values that the brokers declare.
+                let is_known = self.setup.has_broker() || defaults::are_all_declaring(image);
+                match topic_config::view(&self.setup, image).min_isr(None) {
+                    MinIsr::Fixed(count) if is_known => Some(count),
+                    MinIsr::Fixed(_) | MinIsr::ByReplicas => None,
+                }
+            });
             if !records.is_empty() {
                 brokers.min_isr_ms = ms(now) + TICK_MS;
                 return Some((records, Cause::Unknown));
@@ -504,7 +525,12 @@ impl Controller {
                     controller::allocate_producer_ids(state.image(), broker, epoch)?;
                 (records, AdminResponse::ProducerIds(block))
             }
-            BrokerRequest::Unregister(id) => done(controller::unregister_broker(state, id)?),
+            BrokerRequest::Unregister(id) => {
+                let view = topic_config::view(&self.setup, state.image());
+                let mut records = shared_defaults::keep_values_of(&view, id);
+                records.extend(controller::unregister_broker(state, id)?);
+                done(records)
+            }
             BrokerRequest::RegisterController(record) => {
                 done(controller::register_controller(state.image(), *record)?)
             }

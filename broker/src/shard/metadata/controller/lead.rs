@@ -66,7 +66,11 @@ impl Controller {
             let reason = Some("another controller leads".to_owned());
             records.push(Record::AbortTransaction(AbortTransactionRecord { reason }));
         }
-        records.extend(controller::bootstrap(&self.image, bootstrap_records, &self.min_isr()));
+        records.extend(controller::bootstrap(
+            &self.image,
+            bootstrap_records,
+            self.min_isr().as_deref(),
+        ));
 
         if !records.is_empty() {
             self.append(now, ops, Requester::Controller, records.into());
@@ -115,7 +119,7 @@ impl Controller {
             return;
         };
 
-        brokers.replay(now, lead.next_offset, records);
+        brokers.replay(&self.setup, now, lead.next_offset, records);
         lead.next_offset += records.len() as i64;
         self.image = Arc::clone(brokers.state.image());
     }
@@ -123,7 +127,7 @@ impl Controller {
     /// Whether `request` is valid and raises `kraft.version`.
     pub(crate) fn raises_kraft_version(&self, request: &AdminRequest) -> bool {
         let AdminRequest::UpdateFeatures(updates, mode) = request else { return false };
-        let min_isr = self.min_isr();
+        let min_isr = self.min_isr_without_elr();
         let decision =
             controller::update_features(&self.image, self.setup.node_id, &min_isr, updates, *mode);
         decision.is_ok_and(|decision| decision.kraft_version.is_some())

@@ -151,6 +151,12 @@ impl Replicas {
                 self.wals.append(cx, partition, target, end, Batches::Held { length });
             }
             LogEvent::Void => self.wals.void(cx, partition),
+            LogEvent::WalWanted => self.wals.track_log(partition),
+            LogEvent::StartStored => {
+                partition.settle_deletions(cx);
+                // The next fetch reports the start to the leader.
+                self.followers.activate(partition.id);
+            }
             LogEvent::CommittedAdvanced => self.on_committed(cx, slot),
             LogEvent::LogStartAdvanced(deleted) => {
                 partition.log_deleted_records(deleted);

@@ -1,8 +1,8 @@
 //! Serves requests from the log of one partition.
 
 use millrace_engine::{
-    AppendError, AppendOutcome, BatchHeader, EpochEnd, LeaderEpoch, LogStartError, NO_TIMESTAMP,
-    Offset, ProducerError, TimestampOutcome, ValidatedBatch,
+    AppendError, AppendOutcome, BatchHeader, Commit, EpochEnd, LeaderEpoch, LogStartError,
+    NO_TIMESTAMP, Offset, ProducerError, TimestampOutcome, ValidatedBatch,
 };
 use millrace_io::Now;
 use millrace_io::ticket::Ticket;
@@ -33,7 +33,12 @@ impl Partition {
         ticket: Ticket,
         rejections: &mut Rejections,
     ) -> Option<OwnerResponse> {
-        let outcome = self.log.append(now, batch, ticket.pack());
+        let commit = match acks {
+            Acks::Leader => Commit::Write,
+            Acks::All | Acks::AllAdmitted if self.syncs_acks_all() => Commit::Sync,
+            Acks::All | Acks::AllAdmitted => Commit::Contract,
+        };
+        let outcome = self.log.append_with(now, batch, ticket.pack(), commit);
         let outcome =
             outcome.or_else(|error| self.inherited_duplicate(&batch.header, &error).ok_or(error));
 
@@ -66,6 +71,15 @@ impl Partition {
                 Some(OwnerResponse::Appended(Ok(appended)))
             }
             Err(error) => Some(self.reject(&batch.header, error, rejections)),
+        }
+    }
+
+    /// Whether an `acks=all` append needs an fsync because no other replica is in sync.
+    #[inline]
+    fn syncs_acks_all(&self) -> bool {
+        match &self.replica {
+            Some(replica) => replica.syncs_acks_all,
+            None => self.log.spec().config.syncs_only_copy,
         }
     }
 

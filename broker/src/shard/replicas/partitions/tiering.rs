@@ -352,6 +352,8 @@ impl Replicas {
         };
 
         tiering.tier.pause_expiry(!cx.may_expire());
+        let retention_ms = cx.settings.backup_retention_ms.unwrap_or(settings.backup_retention_ms);
+        tiering.tier.set_backup_retention(retention_ms);
         if tiering.check_at <= Some(cx.now.mono) {
             tiering.check_at = Some(cx.now.mono.plus_ms(settings.check_interval_ms()));
             let has_full_disk = self.partitions.full > 0;

@@ -16,7 +16,7 @@ use millrace_engine::Durability;
 use millrace_engine::wal::WalResponse;
 use millrace_io::ShardId;
 
-use crate::shard::context::{Context, FanOut, PartitionId};
+use crate::shard::context::{Context, FanOut, PartitionId, TopicInfo};
 use crate::shard::replicas::Replicas;
 use crate::shard::replicas::partitions::Partitions;
 use crate::shard::replicas::wal::messages::{Entry, FromOwner, LogInDir, ToOwner};
@@ -127,12 +127,19 @@ impl Wals {
     }
 }
 
+/// Whether an `acks=all` append to a partition of this topic waits for a group commit.
+fn uses_group_commit(info: &TopicInfo, index: i32) -> bool {
+    let is_alone = || info.topic.partition(index).is_some_and(|partition| partition.isr.len() == 1);
+    info.log_config.contract() == Durability::GroupCommit
+        || (info.log_config.syncs_only_copy && is_alone())
+}
+
 impl Replicas {
     /// Adds an append for another shard to the turn's fan-out, if it will reach a WAL.
     pub(in crate::shard::replicas) fn join_fan_out(&mut self, cx: &mut Context, id: PartitionId) {
         if let Some(sharing) = &mut self.wals.sharing
             && let Some(info) = cx.topics.by_id(&cx.setup, &cx.image, id.topic)
-            && info.log_config.contract() == Durability::GroupCommit
+            && uses_group_commit(&info, id.index)
         {
             sharing.current_fan_out = Some(cx.outbox.fan_out());
         }

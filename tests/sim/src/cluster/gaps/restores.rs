@@ -12,6 +12,7 @@ use crate::cluster::script::Script as _;
 use crate::cluster::terms::{Control, Scenario};
 use crate::cluster::{Cluster, MS, Parameters, REPLICAS, SECOND};
 use crate::compression::{self, CODEC, LAG_MS};
+use crate::oracle::Contract;
 use crate::outcome::Outcome;
 
 /// The machines with a replica. The first machine is the controller.
@@ -55,7 +56,11 @@ pub fn play(
     let terms = Parameters {
         control: Control::First,
         has_moves: false,
-        is_synced: interruption == Interruption::PowerLoss,
+        contract: if interruption == Interruption::PowerLoss {
+            Contract::Durable
+        } else {
+            Contract::PageCache
+        },
         ..Parameters::scripted(0, REPLICAS, Scenario::Mixed)
     };
     let cluster = Cluster::new(terms, report.is_some());

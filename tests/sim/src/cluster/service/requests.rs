@@ -41,6 +41,14 @@ pub(super) fn config((name, value): (&str, &str)) -> CreatableTopicConfig {
     CreatableTopicConfig { name: name.to_owned(), value: Some(value.to_owned()) }
 }
 
+/// Builds a request that writes a batch with `acks=all`.
+pub(super) fn produce_request(topic: &str, index: i32, batch: Bytes) -> ProduceRequest {
+    let partition_data = vec![PartitionProduceData { index, records: Some(batch) }];
+    let topic_data =
+        vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
+    ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 30_000, topic_data }
+}
+
 pub(super) fn fetch_request(topic: &str, partition: i32, fetch_offset: i64) -> FetchRequest {
     let partitions = vec![FetchPartition {
         partition,
@@ -131,12 +139,7 @@ impl Run {
         index: i32,
         batch: Bytes,
     ) -> Checked<i64> {
-        let partition_data = vec![PartitionProduceData { index, records: Some(batch) }];
-        let topic_data =
-            vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
-        let request =
-            ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 30_000, topic_data };
-
+        let request = produce_request(topic, index, batch);
         let response = self.retry(target, &request, 9, |response| {
             response.responses[0].partition_responses[0].error_code
         })?;

@@ -24,7 +24,7 @@ use super::Run;
 use super::requests::{Target, config, fetch_request};
 use crate::cluster::node::{Node, id_of};
 use crate::cluster::script::Script as _;
-use crate::cluster::terms::{Control, Scenario};
+use crate::cluster::terms::{Control, Scenario, contract};
 use crate::cluster::tier::Checked;
 use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, Parameters, REPLICAS, SECOND};
@@ -41,7 +41,7 @@ const DAY_MS: i64 = 86_400_000;
 type Part = fn(&mut Run, usize) -> Checked;
 
 /// Consecutive seeds play these in turn. Each gets the index of the troubled node.
-const PARTS: [(&str, Part); 15] = [
+const PARTS: [(&str, Part); 17] = [
     ("foreign file", Run::foreign_file),
     ("shortened leader", Run::shortened_leader),
     ("small disk", Run::small_disk),
@@ -57,6 +57,8 @@ const PARTS: [(&str, Part); 15] = [
     ("stepped clocks", Run::stepped_clocks),
     ("shortened survivor", Run::shortened_survivor),
     ("stalled copies", Run::stalled_copies),
+    ("follower's check", Run::check_of_follower),
+    ("rebooted clocks", Run::rebooted_clocks),
 ];
 
 /// Checks between any two steps that no partition has lost a record.
@@ -97,7 +99,7 @@ impl Guard {
 pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let terms = Parameters {
         control: Control::Joined,
-        is_synced: false,
+        contract: contract(seed, false),
         has_moves: false,
         ..Parameters::scripted(seed, REPLICAS, Scenario::Service)
     };
@@ -600,6 +602,54 @@ impl Run {
         })?;
         self.create_on(TOPIC, 0, REPLICAS)?;
         self.fill(TOPIC, 10, 0)
+    }
+
+    /// Only the followers check retention. Nothing may go until one of them leads.
+    fn check_of_follower(&mut self, leader: usize) -> Checked {
+        self.cluster.nodes[leader].adjust_setup = |setup| {
+            setup.storage.retention_check_ms = 3_600_000;
+            setup.storage.initial_task_delay_ms = 3_600_000;
+        };
+        self.bounce(leader)?;
+
+        let limit = [("retention.ms", "1000"), ("retention.bytes", "1")][self.cluster.rng.index(2)];
+        let topic = CreatableTopic {
+            configs: vec![config(limit), config(("internal.segment.bytes", "200000"))],
+            ..assigned_topic(TOPIC, [[leader, next(leader), next(next(leader))]])
+        };
+        self.create_topic(0, topic)?;
+        self.fill(TOPIC, 1, 0)?;
+        self.idle(5)?;
+
+        self.guard = None;
+        self.take_down(leader)?;
+        self.cluster.nodes[leader].resume();
+        self.until("all replicas follow the new leader's deletion", |cluster| {
+            is_in_sync(cluster)
+                && cluster.nodes.iter().flat_map(logs).all(|log| log.log_start_offset().0 > 0)
+        })
+    }
+
+    /// The nodes restart in turn, each with a clock that is a year ahead.
+    fn rebooted_clocks(&mut self, first: usize) -> Checked {
+        self.create_on(TOPIC, 0, REPLICAS)?;
+        self.fill(TOPIC, 1, 0)?;
+
+        for node in (first..).take(REPLICAS).map(|node| node % REPLICAS) {
+            self.cluster.nodes[node].stop();
+            while self.cluster.nodes[node].is_up() {
+                self.pause(1)?;
+            }
+            self.cluster.nodes[node].lose_power(self.cluster.now + SECOND);
+            self.cluster.nodes[node].world.jump_wall(365 * DAY_MS);
+            self.until("the node is back", is_in_sync)?;
+            self.idle(18)?;
+        }
+
+        for node in &mut self.cluster.nodes {
+            node.world.jump_wall(-365 * DAY_MS);
+        }
+        self.idle(5)
     }
 
     /// One time server steps two or all three clocks, and those nodes restart.

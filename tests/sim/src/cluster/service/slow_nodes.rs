@@ -19,7 +19,7 @@ use self::load::{Load, TOPIC};
 use super::Run;
 use super::requests::{Target, batch, config};
 use crate::cluster::node::id_of;
-use crate::cluster::terms::{Control, Scenario};
+use crate::cluster::terms::{Control, Scenario, contract};
 use crate::cluster::tier::Checked;
 use crate::cluster::{Cluster, MS, Parameters, SECOND};
 use crate::outcome::Outcome;
@@ -85,7 +85,7 @@ pub fn play_with(
     };
     let terms = Parameters {
         control,
-        is_synced: false,
+        contract: contract(seed, false),
         has_moves: false,
         ..Parameters::scripted(seed, 3, Scenario::Service)
     };

@@ -13,7 +13,7 @@ use super::requests::{Target, batch, config};
 use super::retention::{MIB, OTHER_TOPIC, TOPIC, gauge, is_in_sync, require};
 use crate::cluster::node::Node;
 use crate::cluster::script::Script as _;
-use crate::cluster::terms::{Control, Scenario};
+use crate::cluster::terms::{Control, Scenario, contract};
 use crate::cluster::tier::Checked;
 use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, Parameters, REPLICAS};
@@ -31,7 +31,7 @@ const STEPS: usize = 10;
 pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let terms = Parameters {
         control: Control::Joined,
-        is_synced: false,
+        contract: contract(seed, false),
         has_moves: false,
         ..Parameters::scripted(seed, REPLICAS, Scenario::Service)
     };

@@ -108,8 +108,8 @@ fn seeds_of_a_log_alone_find_nothing() {
 const PLANT_SEEDS: u64 = 200;
 /// These seeds are tried first, because they last found the rarest bugs. An outdated one costs only time.
 const LIKELY_SEEDS: [(Plant, u64); 8] = [
-    (Plant::HastyExpiry, 49),
-    (Plant::HastyTombstones, 96),
+    (Plant::HastyExpiry, 161),
+    (Plant::HastyTombstones, 86),
     (Plant::LooseOffset, 20),
     (Plant::NewerSnapshot, 12),
     (Plant::OldGeneration, 56),

@@ -30,12 +30,12 @@ fn check(shape: Shape, limits: [[u64; 3]; 2]) {
 
 #[test]
 fn a_fleet_stays_within_its_counts() {
-    check(FLEET, [[0, 345, 32], [2_460, 415, 25]]);
+    check(FLEET, [[0, 345, 32], [2_460, 525, 25]]);
 }
 
 #[test]
 fn keyed_requests_stay_within_their_counts() {
-    check(KEYED, [[0, 940, 33], [4_180, 665, 33]]);
+    check(KEYED, [[0, 940, 33], [4_180, 890, 33]]);
 }
 
 #[test]

@@ -375,8 +375,9 @@ fn trim_frees_all_disks_of_a_full_cluster_that_has_crashed() {
     }
 
     cluster.crash_and_restart();
-    await_success(cluster.node(1), "topic trim placed --before end --execute");
     wait_until("all disks have space", || {
+        // Until two replicas are in sync, the end is the checkpointed high watermark.
+        await_success(cluster.node(1), "topic trim placed --before end --execute");
         volumes.iter().all(|volume| free_bytes(volume) > 8 << 20)
     });
 }

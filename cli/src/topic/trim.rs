@@ -146,13 +146,20 @@ impl Trim {
 /// Returns the offsets up to which records can be deleted.
 ///
 /// A new leader lists no latest offset until its followers have caught up, which on full disks they
-/// can do only after the trim. A fetch still returns its high watermark.
+/// may do only after the trim. A fetch still returns its high watermark, which can be lower.
 fn high_watermarks(
     cluster: &mut Cluster,
     topic: &MetadataResponseTopic,
 ) -> Result<BTreeMap<i32, i64>, CliError> {
     let name = topic.name.clone().unwrap_or_default();
-    let (mut ends, _) = available_offsets(cluster, topic, &indexes(topic), LATEST)?;
+    let mut ends = BTreeMap::new();
+    for attempt in 0..ATTEMPTS {
+        std::thread::sleep(RETRY_PAUSE * attempt);
+        ends.extend(available_offsets(cluster, topic, &indexes(topic), LATEST)?.0);
+        if ends.len() == topic.partitions.len() {
+            break;
+        }
+    }
 
     for partition in &topic.partitions {
         let index = partition.partition_index;
@@ -179,6 +186,11 @@ fn high_watermarks(
             )));
         };
         check(format_args!("offsets of {name} partition {index}"), data.error_code, None)?;
+        crate::output::warn(&format!(
+            "{name}-{index} can be trimmed only up to offset {} until its replicas are in sync; \
+             repeat the command then",
+            data.high_watermark
+        ));
         ends.insert(index, data.high_watermark);
     }
     Ok(ends)

@@ -18,9 +18,8 @@ use millrace_replication::image::{Endpoint, FeatureRange};
 
 use crate::config::{
     ConfigError, ControllerQuorum, ControllerRole, DelegationConfig, ListenerSecurity, Membership,
-    PeerConfig, ReplicationConfig,
+    PeerConfig, ReplicationConfig, shared_defaults, topic_config,
 };
-use crate::config::{shared_defaults, topic_config};
 use crate::memory::Memory;
 use crate::metrics::counters::Counters;
 use crate::shared::{ReplicationUse, Restrictions};
@@ -295,8 +294,8 @@ impl Setup {
         self.membership().is_none_or(|member| member.is_joining)
     }
 
-    /// Returns the features that show the controller that this broker can mirror, and whether it
-    /// has an object store.
+    /// Returns the features that show the controller that this broker can mirror, whether it has
+    /// an object store, and which shared defaults its file sets.
     pub(crate) fn own_features(&self, image: &Image) -> impl Iterator<Item = FeatureRange> + use<> {
         use millrace_replication::controller::{mirror, tier};
         let of_store = self

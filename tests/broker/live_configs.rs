@@ -520,7 +520,7 @@ fn start(dir: &Path) -> Broker {
         "producer.id.expiration.check.interval.ms=100",
         "log.retention.ms=-1",
         "log.cleaner.backoff.ms=20",
-        // The default would fsync before the settings that ask for it.
+        // With the default contract, a write would be fsynced before a test sets `flush.*`.
         "millrace.durability=page-cache",
     ];
     Broker::start(dir, &with_settings(&["--shards", "2"], &settings))

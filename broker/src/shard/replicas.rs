@@ -43,8 +43,7 @@ pub(crate) use partitions::{Partition, Partitions, refuse};
 
 use std::collections::{BTreeMap, VecDeque};
 
-use millrace_engine::Durability;
-use millrace_engine::{DeletedRecords, Offset, Shedding};
+use millrace_engine::{DeletedRecords, Durability, Offset, Shedding};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Key;
 use millrace_io::{Completion, FileRef, IoError, Mono, ShardId, Token};

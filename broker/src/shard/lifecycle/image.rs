@@ -8,8 +8,7 @@ use millrace_replication::{BrokerId, Image, ImageDelta, ResourceType};
 use tracing::{info, warn};
 
 use crate::config::resources::{overridden_settings, unsupported_metadata_warnings};
-use crate::config::topic_config;
-use crate::config::{setting, shared_defaults};
+use crate::config::{setting, shared_defaults, topic_config};
 use crate::logging::target;
 use crate::shard::context::StartupState;
 use crate::shard::lifecycle::Supervisor;

@@ -8,6 +8,7 @@ use millrace_world::Faults;
 
 use super::controller::{self, TOPIC};
 use super::node::{id_of, leader_index};
+use super::tier::Checked;
 use super::{Cluster, HEALING_NS, MS, REPLICAS, SECOND};
 
 /// The longest wait for an ISR to shrink, which a partition cannot do without its controller.
@@ -15,7 +16,7 @@ const SHRINK_NS: u64 = 2 * SECOND;
 
 impl Cluster {
     /// Plays a few losses. All replicas are in sync before each.
-    pub(super) fn play_losses(&mut self) -> Result<(), String> {
+    pub(super) fn play_losses(&mut self) -> Checked {
         for _ in 0..self.rng.between(2, 3) {
             self.write_briefly()?;
             match self.rng.below(6) {
@@ -45,14 +46,14 @@ impl Cluster {
     }
 
     /// Returns amid a burst of writes.
-    fn write_briefly(&mut self) -> Result<(), String> {
+    fn write_briefly(&mut self) -> Checked {
         let burst_ns = self.rng.below(6 * MS);
         self.client.hurry(self.now + burst_ns);
         self.run(burst_ns)
     }
 
     /// Runs until the goal is reached, for at most `span` ns. Returns whether it was.
-    fn run_until(&mut self, span: u64, is_reached: impl Fn(&Self) -> bool) -> Result<bool, String> {
+    fn run_until(&mut self, span: u64, is_reached: impl Fn(&Self) -> bool) -> Checked<bool> {
         let end = self.now + span;
         while !is_reached(self) && self.now < end {
             self.run(MS)?;
@@ -94,7 +95,7 @@ impl Cluster {
     }
 
     /// The records were in two page caches, so the leader must sync them once it is alone.
-    fn lose_followers_power_and_then_leaders(&mut self) -> Result<(), String> {
+    fn lose_followers_power_and_then_leaders(&mut self) -> Checked {
         let [follower] = self.first_followers()[..] else {
             self.lose_any_node();
             return Ok(());
@@ -118,7 +119,7 @@ impl Cluster {
     }
 
     /// Partitions a leader from its followers, and ends it shortly after the ISR has shrunk.
-    fn lose_last_isr_member(&mut self) -> Result<(), String> {
+    fn lose_last_isr_member(&mut self) -> Checked {
         let Some(leader) = self.first_leader() else { return Ok(()) };
         let until = self.now + SHRINK_NS + SECOND / 2;
         for follower in self.first_followers() {
@@ -159,7 +160,7 @@ impl Cluster {
     }
 
     /// Waits until the failed node has registered again, and all replicas are in sync.
-    fn await_replicas(&mut self) -> Result<(), String> {
+    fn await_replicas(&mut self) -> Checked {
         let is_whole = |cluster: &Self| {
             controller::is_fully_replicated(cluster.image())
                 && cluster.nodes.iter().all(|node| {

@@ -181,7 +181,7 @@ pub struct CleanRules {
     pub delete_retention_ms: i64,
     /// The maximum decompressed size of a batch in bytes.
     pub limit_bytes: usize,
-    /// Only tombstones and markers below this offset may be removed, regardless of their age.
+    /// Only tombstones and markers below this offset may be removed, and only those tombstones begin to age.
     pub tombstones_below: Offset,
 }
 
@@ -267,7 +267,8 @@ fn clean_records(
     }
 
     let has_tombstone = kept.iter().any(|record| record.record.value.is_none());
-    let needs_horizon = has_tombstone && horizon.is_none();
+    let needs_horizon =
+        has_tombstone && horizon.is_none() && header.base_offset < rules.tombstones_below;
     if i32::try_from(kept.len()) == Ok(header.record_count) && !needs_horizon {
         return Ok(Cleaned::Keep);
     }

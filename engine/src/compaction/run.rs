@@ -9,6 +9,9 @@
 //!                                              └── Discard, if nothing changed
 //! ```
 //!
+//! A group's first segment is read without writing until a batch changes, unless it is the smaller part of a
+//! merge. A segment without garbage therefore needs no space, and one whose output does not fit waits for the rest.
+//!
 //! Before the first chunk, the run loads the log's aborted transactions if they are not in memory.
 //! It has one operation in flight at a time. After each chunk it pauses and emits
 //! [`CompactionEvent::Progress`], and the caller resumes it at its own pace with
@@ -35,7 +38,7 @@ use crate::compaction::passes::{
 use crate::compaction::plan::{Cleanable, compaction_groups};
 use crate::compaction::state::{
     AfterDiscard, Compaction, CompactionEvent, CompactionLimits, CompactionOffsets,
-    CompactionReport, Next, Progress, RunError, Source, Stage, Step, Swap, Target,
+    CompactionReport, DryRun, Next, Progress, RunError, Source, Stage, Step, Swap, Target,
 };
 use crate::compaction::txn_merge::TxnIndexMerge;
 use crate::compaction::{CleanRules, KeyOffsets};
@@ -80,6 +83,7 @@ impl Compaction {
             source: None,
             opening: Offset(0),
             groups: VecDeque::new(),
+            deferred: VecDeque::new(),
             target: None,
             replaced_bytes: 0,
             has_op: false,
@@ -347,6 +351,9 @@ impl Compaction {
             if source.position < source.bytes {
                 return self.read_source(log, ops);
             }
+            if let Some(dry_run) = target.dry_run.take() {
+                return self.skip_first_source(dry_run);
+            }
             target.sources_read += 1;
             self.source = None;
         }
@@ -358,38 +365,72 @@ impl Compaction {
         }
     }
 
-    /// Creates the target of the next group of segments, or ends the compaction.
-    fn next_group<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+    /// Leaves a segment as it is after a dry run to its end. The rest of its group is cleaned next.
+    fn skip_first_source(&mut self, dry_run: DryRun) -> Progress {
+        let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
+        let base = target.segment.base_offset;
+        self.groups.push_front(target.sources.split_off(1));
+
+        if target.changed == 0 {
+            self.report.count_group(1);
+        } else {
+            self.deferred.push_back((base, dry_run.fates));
+            // A later tombstone must stay for as long as this segment may have a value of its key.
+            self.rules.tombstones_below = self.rules.tombstones_below.min(base);
+        }
+        self.discard(AfterDiscard::NextGroup);
+        Ok(Next::Continue)
+    }
+
+    /// Returns the segments of the next group, with the dry run of the first one if it gets one.
+    fn take_group(&mut self, log: &Log) -> Option<(Vec<Offset>, Option<DryRun>)> {
+        // Retention may have deleted some of the segments in the meantime.
         while let Some(mut sources) = self.groups.pop_front() {
-            // Retention may have deleted some of the segments in the meantime.
             sources.retain(|base| log.segments().has(*base));
-            let Some(base) = sources.first().copied() else { continue };
+            let mut sizes =
+                sources.iter().filter_map(|base| Some(log.segments().find(*base)?.bytes));
+            let Some(first_bytes) = sizes.next() else { continue };
 
-            self.report.segments_before += u32::try_from(sources.len()).unwrap_or(u32::MAX);
-            self.report.segments_after += 1;
-            self.target = Some(Box::new(Target {
-                txn_indexes: TxnIndexMerge::of(&sources),
-                sources,
-                sources_read: 0,
-                file: None,
-                // `end_group` sets the modification time.
-                segment: Segment::empty(base, 0),
-                writing: Vec::new(),
-                changed: 0,
-                written_back: 0,
-                indexes: Vec::new(),
-            }));
-
-            let path = log.spec().dir.join(cleaned_name(base, LOG_SUFFIX));
-            return self.submit(log, Step::TargetOpened, ops, |token| Op::Open {
-                token,
-                path,
-                mode: OpenMode::Create,
-            });
+            // Small segments are merged even if they are unchanged, so that their number stays low.
+            let may_skip = sources.len() == 1 || first_bytes > sizes.sum();
+            let dry_run = may_skip.then(|| DryRun { fates: self.fates.clone(), kept_bytes: 0 });
+            return Some((sources, dry_run));
         }
 
-        log.compaction_offsets_mut().cleaned_to = self.report.cleaned_to;
-        Ok(Next::End(CompactionEvent::Done(self.report)))
+        self.deferred.retain(|(base, _)| log.segments().has(*base));
+        let (base, fates) = self.deferred.pop_front()?;
+        self.fates = fates;
+        Some((vec![base], None))
+    }
+
+    /// Creates the target of the next group of segments, or ends the compaction.
+    fn next_group<M>(&mut self, log: &mut Log, ops: &mut Vec<Op<M>>) -> Progress {
+        let Some((sources, dry_run)) = self.take_group(log) else {
+            log.compaction_offsets_mut().cleaned_to = self.report.cleaned_to;
+            return Ok(Next::End(CompactionEvent::Done(self.report)));
+        };
+
+        let base = sources[0];
+        self.target = Some(Box::new(Target {
+            txn_indexes: TxnIndexMerge::of(&sources),
+            sources,
+            sources_read: 0,
+            file: None,
+            // `end_group` sets the modification time.
+            segment: Segment::empty(base, 0),
+            writing: Vec::new(),
+            dry_run,
+            changed: 0,
+            written_back: 0,
+            indexes: Vec::new(),
+        }));
+
+        let path = log.spec().dir.join(cleaned_name(base, LOG_SUFFIX));
+        self.submit(log, Step::TargetOpened, ops, |token| Op::Open {
+            token,
+            path,
+            mode: OpenMode::Create,
+        })
     }
 
     fn on_target_opened<M>(
@@ -432,19 +473,37 @@ impl Compaction {
         } = result.ok().and_then(Computed::take).ok_or(RunError::WorkerPanicked)?;
         self.keys = Some(keys);
         self.fates = fates;
-        self.report.removed_records += removed_records;
-        log.compaction_offsets_mut().on_deletions_expired(expired_end);
+        let is_first_chunk = self.source.as_ref().is_some_and(|source| source.position == 0);
         self.advance_source(consumed, ops)?;
 
-        let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
+        let (Some(target), Some(source)) = (&mut self.target, &self.source) else {
+            return Err(RunError::Cancelled);
+        };
+        let bytes: u64 = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         target.changed += changed;
+        if let Some(mut dry_run) = target.dry_run.take() {
+            dry_run.kept_bytes += bytes;
+            let output_bytes_max = dry_run.kept_bytes + (source.bytes - source.position);
+            if target.changed == 0 || output_bytes_max > log.disk_usage().temporary_bytes_max() {
+                target.dry_run = Some(dry_run);
+                return Ok(Next::Pause);
+            }
+            if !is_first_chunk {
+                // The segment is read again from its start.
+                self.fates = dry_run.fates;
+                self.source = None;
+                return Ok(Next::Pause);
+            }
+        }
+
+        self.report.removed_records += removed_records;
+        log.compaction_offsets_mut().on_deletions_expired(expired_end);
         target.txn_indexes.markers.extend(markers);
         let file = match &target.file {
             Some(file) if !chunks.is_empty() => file.clone(),
             Some(_) | None => return Ok(Next::Pause),
         };
 
-        let bytes: u64 = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         target.writing = kept;
         self.unreported_bytes_written += bytes;
         self.report.bytes_written += bytes;
@@ -478,11 +537,7 @@ impl Compaction {
     /// Finishes a group after all of it has been read and written.
     fn end_group(&mut self, log: &Log) -> Progress {
         let Some(target) = &mut self.target else { return Err(RunError::Cancelled) };
-        // A single unchanged segment needs no replacement.
-        if target.changed == 0 && target.sources.len() == 1 {
-            self.discard(AfterDiscard::NextGroup);
-            return Ok(Next::Continue);
-        }
+        self.report.count_group(target.sources.len());
 
         let last = target.sources.last().copied().unwrap_or_default();
         let Some(last) = log.segments().find(last) else { return Err(RunError::Cancelled) };

@@ -44,6 +44,14 @@ pub struct CompactionReport {
     pub segments_after: u32,
 }
 
+impl CompactionReport {
+    /// Counts segments that have become one.
+    pub(super) fn count_group(&mut self, segments: usize) {
+        self.segments_before += u32::try_from(segments).unwrap_or(u32::MAX);
+        self.segments_after += 1;
+    }
+}
+
 /// The progress of a compaction, reported in [`LogEvent::Compaction`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompactionEvent {
@@ -179,6 +187,9 @@ pub(crate) struct Compaction {
     pub(super) opening: Offset,
     /// Groups that are still to be cleaned.
     pub(super) groups: VecDeque<Vec<Offset>>,
+    /// The segments whose output did not fit the disk, each with the transaction state at its start. They
+    /// are cleaned last, when the others have freed space.
+    pub(super) deferred: VecDeque<(Offset, Fates)>,
     pub(super) target: Option<Box<Target>>,
     /// The length of the file that the last renames of a swap overwrite.
     pub(super) replaced_bytes: u64,
@@ -242,6 +253,8 @@ pub(super) struct Target {
     pub(super) segment: Segment,
     /// The headers of the batches in the in-flight write.
     pub(super) writing: Vec<BatchHeader>,
+    /// This is set while the first source is only read, to find out whether it must be rewritten.
+    pub(super) dry_run: Option<DryRun>,
     /// The number of batches that were rewritten or removed.
     pub(super) changed: u64,
     /// The position up to which writeback has been started.
@@ -249,6 +262,15 @@ pub(super) struct Target {
     /// Index contents that are still to be written.
     pub(super) indexes: Vec<(&'static str, Bytes)>,
     pub(super) txn_indexes: TxnIndexMerge,
+}
+
+/// A pass over a segment that writes nothing.
+#[derive(Debug)]
+pub(super) struct DryRun {
+    /// The transaction state at the start of the segment.
+    pub(super) fates: Fates,
+    /// The size that the output would have so far.
+    pub(super) kept_bytes: u64,
 }
 
 /// The purpose of a compaction operation.

@@ -7,7 +7,8 @@ use millrace_engine::{
 };
 use millrace_io::ShardId;
 
-use crate::rig::{Rig, batch, small_segments};
+use crate::compaction;
+use crate::rig::{FIRST_SEGMENT, Rig, batch, small_segments};
 
 const MIB: u64 = 1 << 20;
 /// A disk of this size has a headroom of 4 MiB.
@@ -188,4 +189,52 @@ fn work_that_frees_space_runs_on_any_disk_and_leaves_producers_theirs() {
         let outcome = rig_on(&budget, 2, LogConfig::default()).append(&batch(1, 10, 0));
         assert_eq!(outcome.is_ok(), level != SpaceLevel::Full);
     }
+}
+
+/// Returns a compacted log whose first segment has distinct keys, and whose next ones have few.
+fn log_with_live_start(budget: &Arc<DiskBudget>) -> Rig {
+    let mut rig = rig_on(budget, 0, compaction::compacted());
+    for key in 0.. {
+        if rig.segment_names().len() > 1 {
+            break;
+        }
+        compaction::put(&mut rig, &format!("live-{key}"), Some("some value"));
+    }
+    compaction::overwrite_keys(&mut rig, 100);
+    rig
+}
+
+#[test]
+fn compaction_does_not_write_a_segment_from_which_it_removes_nothing() {
+    let mut rig = log_with_live_start(&budget(TOTAL));
+    let first_bytes = rig.file(FIRST_SEGMENT).len() as u64;
+
+    let report = compaction::compact(&mut rig).unwrap();
+    assert!(report.removed_records > 70 && report.bytes_written < first_bytes / 2, "{report:?}");
+}
+
+#[test]
+fn segment_whose_output_does_not_fit_is_compacted_after_the_others() {
+    let budget = budget(TOTAL);
+    let mut rig = log_with_live_start(&budget);
+    compaction::put(&mut rig, "live-3", None);
+    compaction::overwrite_keys(&mut rig, 50);
+    let first = rig.file(FIRST_SEGMENT);
+    let bytes = rig.log.size_bytes();
+
+    // Temporary files may take 1,000 bytes, which is half of a segment.
+    let headroom_bytes = rig.log.disk_usage().headroom_bytes();
+    budget.measure(|| Some((TOTAL, headroom_bytes / 4 + 1_000)));
+    assert!(rig.begin_compaction(compaction::limits()));
+    while rig.log.size_bytes() > bytes / 2 {
+        rig.settle();
+        assert!(rig.file(FIRST_SEGMENT) == first && rig.log.is_compacting());
+        rig.advance_compaction();
+    }
+
+    rig.run_compaction(10_000);
+    let entries = compaction::contents(&mut rig);
+    let values: Vec<_> =
+        entries.iter().filter(|entry| entry.key == "live-3").map(|entry| &entry.value).collect();
+    assert_eq!(values, [&None]);
 }

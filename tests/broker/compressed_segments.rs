@@ -326,6 +326,16 @@ fn corrupt_and_removed_files_are_repaired_from_a_replica_and_compressed_again() 
     let intact = contents(dirs[0]);
     corrupt_middle(&on_leader[1]);
     fs::remove_file(&on_follower[2]).unwrap();
+    // The last byte belongs to the table of blocks. The first of these files also has a corrupt block.
+    for path in [&on_leader[1], &on_follower[0]] {
+        let file = fs::File::options().write(true).open(path).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(
+            &file,
+            &[0xff],
+            file.metadata().unwrap().len() - 1,
+        )
+        .unwrap();
+    }
 
     for dir in dirs {
         wait_until("the files are as before", || contents(dir) == intact);

@@ -31,12 +31,14 @@ impl StoredFile {
         segment: &Path,
         name: CompressedName,
     ) -> Result<Self, IoError> {
-        let (file, length) = io.open(segment.with_file_name(name.to_string())).await?;
+        let path = segment.with_file_name(name.to_string());
+        let (file, length) = io.open(path.clone()).await?;
         let original_bytes = name.original_bytes;
 
         let tail_bytes = Table::bytes_max(original_bytes);
         let tail = io.read(&file, length.saturating_sub(tail_bytes.into()), tail_bytes).await;
-        if let Some(table) = tail.ok().and_then(|tail| Table::parse(&tail, original_bytes)) {
+        if let Some(table) = tail.as_ref().ok().and_then(|tail| Table::parse(tail, original_bytes))
+        {
             return Ok(Self { file, table });
         }
 
@@ -46,9 +48,36 @@ impl StoredFile {
             let header = io.read_with(Priority::Background, &file, position, Header::BYTES).await?;
             if !table.try_push(&header, original_bytes) {
                 table.fill_missing(original_bytes);
+                return Ok(Self { file, table });
             }
         }
-        Ok(Self { file, table })
+
+        let stored = Self { file, table };
+        if tail.is_ok() {
+            // The file is readable either way, and the next scrub opens it again.
+            let _ = stored.rewrite_table(io, path, length).await;
+        }
+        Ok(stored)
+    }
+
+    /// Replaces the corrupt table of a file of `length` bytes by the one that its blocks' headers give.
+    async fn rewrite_table(&self, io: &Io, path: PathBuf, length: u64) -> Result<(), IoError> {
+        let position = self.table.stored_bytes();
+        let encoded = self.table.encode();
+        let end = position + encoded.len() as u64;
+
+        // With a wrong length in the last header, the table would overwrite a part of that block.
+        if end != length
+            && let Some(last) = self.table.entries().last()
+            && self.try_load(io, *last, Priority::Background).await?.is_none()
+        {
+            return Ok(());
+        }
+
+        let (target, _) = io.open_for_writing(path).await?;
+        io.write_at(&target, position, encoded.into()).await?;
+        io.truncate(&target, end).await?;
+        io.sync(&target).await
     }
 
     /// Returns the original bytes of a block, or its placeholder if it is corrupt.
@@ -58,16 +87,27 @@ impl StoredFile {
         entry: Entry,
         priority: Priority,
     ) -> Result<Bytes, IoError> {
+        let original = self.try_load(io, entry, priority).await?;
+        Ok(original.unwrap_or_else(|| block::placeholder(entry.header)).into())
+    }
+
+    /// Returns the original bytes of a block, or `None` if it is corrupt.
+    async fn try_load(
+        &self,
+        io: &Io,
+        entry: Entry,
+        priority: Priority,
+    ) -> Result<Option<Vec<u8>>, IoError> {
         // Some kernels end a foreground read early, so a blocking read confirms the corruption.
         for read_priority in [priority, Priority::Background] {
             let length = entry.header.stored_bytes();
             let stored =
                 io.read_with(read_priority, &self.file, entry.stored_position, length).await?;
             if let Some(original) = decode(io, priority, entry.header, stored).await? {
-                return Ok(original.into());
+                return Ok(Some(original));
             }
         }
-        Ok(block::placeholder(entry.header).into())
+        Ok(None)
     }
 
     /// Returns the position and length of the blocks that hold a range of the original file.

@@ -85,6 +85,7 @@ pub(crate) fn check(probe: &Probe, snapshot: &Snapshot) -> Report {
         report.cluster_id.clone_from(&cluster.id);
         report.brokers = cluster.brokers.len();
         report.partitions = cluster.partitions.len();
+        report.has_trimmable_topic = cluster.has_trimmable_topic();
         report.racks =
             Racks::new(cluster.brokers.iter().map(|(id, broker)| (*id, broker.rack.as_deref())));
         nodes::brokers(&mut report, cluster, now_ms());

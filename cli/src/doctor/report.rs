@@ -32,6 +32,7 @@ pub(crate) struct Report {
     pub(super) cluster_id: Option<String>,
     pub(super) brokers: usize,
     pub(super) partitions: usize,
+    pub(super) has_trimmable_topic: bool,
     pub(super) racks: Racks,
     /// The topics that each disk limits under retention by disk.
     pub(super) disk_limits: BTreeMap<DiskLimit, Vec<String>>,
@@ -106,7 +107,7 @@ impl Report {
                 "severity": check.severity().name(),
                 "problem": check.problem(),
                 "subjects": subjects,
-                "remedy": check.remedy(),
+                "remedy": check.remedy(self.has_trimmable_topic),
             })
         });
         let unchecked = self.unchecked.iter().map(|Unchecked { checks, subjects, reason }| {
@@ -164,7 +165,10 @@ impl Report {
                     subjects.len() - SUBJECTS_MAX
                 ));
             }
-            lines.extend([format!("  What to do: {}", check.remedy()), String::new()]);
+            lines.extend([
+                format!("  What to do: {}", check.remedy(self.has_trimmable_topic)),
+                String::new(),
+            ]);
         }
 
         for Unchecked { checks, subjects, reason } in &self.unchecked {

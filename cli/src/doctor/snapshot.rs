@@ -11,6 +11,7 @@ use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
 use millrace_net::messages::describe_quorum::ResponsePartitionData;
 use millrace_net::messages::list_groups::ListedGroup;
 use millrace_net::messages::metadata::MetadataResponse;
+use millrace_replication::controller::{is_internal_topic, mirror};
 use millrace_text::host_and_port;
 use millrace_tls::Certificate;
 use millrace_wire::TopicPartition;
@@ -27,6 +28,8 @@ use crate::placement::plan::Move;
 use crate::placement::{moves, throttle, usage};
 use crate::selector::{Partitions, flatten, select};
 use crate::transaction::producers::{OpenTransaction, open_transactions};
+
+const CLEANUP_POLICY: &str = "cleanup.policy";
 
 pub(crate) type Outcome<T> = Result<T, CliError>;
 
@@ -118,6 +121,18 @@ fn finish<T, C: FromIterator<T>>(started: Vec<impl FnOnce() -> T>) -> C {
 }
 
 impl ClusterState {
+    /// Whether some topic accepts DeleteRecords. That is assumed if the settings are unknown.
+    pub(super) fn has_trimmable_topic(&self) -> bool {
+        let Ok(settings) = &self.settings else { return true };
+
+        settings.iter().any(|(topic, entries)| {
+            let value = |name| entries.iter().find(|entry| entry.name == name)?.value.as_deref();
+            !is_internal_topic(topic)
+                && value(mirror::NAME).is_none_or(str::is_empty)
+                && value(CLEANUP_POLICY).is_none_or(|policy| policy.contains("delete"))
+        })
+    }
+
     fn take(probe: &Probe, address: &str, metadata: &Arc<MetadataResponse>) -> Self {
         let registered =
             probe.query(address, |cluster| Ok(cluster.bootstrap.describe_cluster()?.brokers));
@@ -125,7 +140,13 @@ impl ClusterState {
         let moves = probe.query(address, moves::list);
         let topics = Arc::clone(metadata);
         let settings = probe.query(address, move |cluster| {
-            let keys = [MIN_ISR, throttle::LEADER_REPLICAS, throttle::FOLLOWER_REPLICAS];
+            let keys = [
+                MIN_ISR,
+                CLEANUP_POLICY,
+                mirror::NAME,
+                throttle::LEADER_REPLICAS,
+                throttle::FOLLOWER_REPLICAS,
+            ];
             config::of_topics(cluster, &topics, Some(&keys))
         });
         let transactions = probe.query(address, |cluster| {

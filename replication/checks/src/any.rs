@@ -4,6 +4,9 @@ use crate::failover::FailoverCheck;
 use crate::node::NodeCheck;
 use crate::{Check, Scope, Severity};
 
+const TRIM: &str = "To give up the oldest records of a topic whose cleanup.policy includes delete, lower its \
+    retention.bytes or retention.ms, or use `millrace topic trim`.";
+
 /// A check of any catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -88,12 +91,41 @@ impl AnyCheck {
         }
     }
 
-    /// Describes what the operator should do.
-    pub const fn remedy(self) -> &'static str {
-        match self {
+    /// Describes what the operator should do. It suggests a trim only if some topic would accept one.
+    pub fn remedy(self, has_trimmable_topic: bool) -> String {
+        let remedy = match self {
             Self::Shared(check) => check.remedy(),
             Self::Node(check) => check.remedy(),
             Self::Failover(check) => check.remedy(),
+        };
+        let lacks_space = matches!(
+            self,
+            Self::Shared(Check::DiskFull | Check::DiskLow | Check::DiskFilling)
+                | Self::Node(
+                    NodeCheck::CopyAwaitsRoom
+                        | NodeCheck::WorkAwaitsRoom
+                        | NodeCheck::OriginalsExceedDisk
+                )
+        );
+
+        if lacks_space && has_trimmable_topic {
+            format!("{remedy} {TRIM}")
+        } else {
+            remedy.to_owned()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_remedy_for_a_full_disk_suggests_a_trim_that_every_topic_would_refuse() {
+        // Only replicas of topics that delete records were ever shortened.
+        for check in AnyCheck::shared().filter(|check| *check != Check::ReplicaShortened.into()) {
+            assert!(!check.remedy(false).contains("topic trim"), "{check:?}");
+        }
+        assert!(AnyCheck::from(Check::DiskFull).remedy(true).contains("topic trim"));
     }
 }

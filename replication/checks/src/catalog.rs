@@ -79,9 +79,8 @@ macro_rules! checks {
 }
 pub(crate) use checks;
 
-const FREE_SPACE: &str = "Enlarge the disk, lower retention.bytes or retention.ms, or use `millrace topic trim` or \
-    `millrace partition move`. `millrace topic analyze` shows what compression would save. \
-    Do not delete segment files by hand.";
+const FREE_SPACE: &str = "Enlarge the disk, or delete topics. If another disk has room, use `millrace partition move`. \
+    `millrace topic analyze` shows what compression would save. Do not delete segment files by hand.";
 const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
 
 checks! {
@@ -249,8 +248,8 @@ checks! {
     GroupOvertaken "group-overtaken" Warning Cluster,
         "Records were deleted before a group had read them.",
         "Start or speed up its consumers, or raise the topic's retention.ms or retention.bytes. \
-         Records with old timestamps expire early. To accept the loss, run `millrace group reset \
-         GROUP --to-earliest --topic TOPIC --execute`.";
+         Records with old timestamps expire early. To accept the loss, stop its consumers and run \
+         `millrace group reset GROUP --to-earliest --topic TOPIC --execute`.";
     SmallBatches "small-batches" Warning Node,
         "Topics store many small batches, which compress poorly and cost disk space and traffic.",
         "Run `millrace topic analyze TOPIC` to see what millrace.segment.compression=zstd would \

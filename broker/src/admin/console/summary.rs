@@ -3,6 +3,7 @@
 use millrace_checks::failover::FailoverCheck;
 use millrace_checks::{AnyCheck, Check, Scope, Severity};
 use millrace_replication::BrokerId;
+use millrace_replication::controller::is_internal_topic;
 use serde_json::{Value, json};
 
 use super::lists::figure_columns;
@@ -10,6 +11,7 @@ use super::problems::Problem;
 use super::query::{Query, QueryError};
 use super::snapshot::{Figures, Snapshot, received};
 use crate::admin::peers::{Missing, Outcome, route};
+use crate::config::topic_config;
 
 /// The checks whose problems are listed in `warnings`.
 const WARNINGS: &[Check] = &[
@@ -53,7 +55,7 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         "voters_reachable": snapshot.view.voters_reachable,
         "critical": messages(is_critical),
         "warnings": messages(|check| is_among(WARNINGS, check)),
-        "problems": snapshot.problems().iter().map(problem).collect::<Value>(),
+        "problems": problems(snapshot),
         "survives_node_loss": verdict.known(),
         "verdict": verdict.to_string(),
         "nodes": nodes.collect::<Value>(),
@@ -108,16 +110,26 @@ fn node(snapshot: &Snapshot, id: BrokerId, outcome: &Outcome) -> Value {
     })
 }
 
-fn problem(problem: &Problem) -> Value {
-    json!({
-        "id": problem.id,
-        "check": problem.check.name(),
-        "severity": problem.check.severity().name(),
-        "message": problem.message,
-        "remedy": problem.check.remedy(),
-        "node": problem.node.map(|id| id.0),
-        "partitions": problem.partitions.len(),
-    })
+fn problems(snapshot: &Snapshot) -> Value {
+    let is_trimmable = |name: &str| {
+        let log = topic_config::resolve(&snapshot.setup, &snapshot.view.image, name).log;
+        log.cleanup_delete && !log.is_mirrored && !is_internal_topic(name)
+    };
+    let has_trimmable_topic = !snapshot.problems().is_empty()
+        && snapshot.topics.iter().any(|(topic, _)| is_trimmable(&topic.name));
+
+    let describe = |problem: &Problem| {
+        json!({
+            "id": problem.id,
+            "check": problem.check.name(),
+            "severity": problem.check.severity().name(),
+            "message": problem.message,
+            "remedy": problem.check.remedy(has_trimmable_topic),
+            "node": problem.node.map(|id| id.0),
+            "partitions": problem.partitions.len(),
+        })
+    };
+    snapshot.problems().iter().map(describe).collect()
 }
 
 /// Whether a problem is listed in `critical`. Monitoring scripts read that field and `warnings`, so

@@ -464,7 +464,10 @@ impl Shard {
             ReplicaNotice::Configure(name, value) => self.metadata().configure_cluster(name, value),
             ReplicaNotice::Applied => self.metadata().on_shard_applied(from),
             ReplicaNotice::DirectoryChosen(id, dir) => self.metadata().on_directory_chosen(id, dir),
-            ReplicaNotice::Late(late) => self.metadata().on_late_follower(late),
+            ReplicaNotice::Late(follower) => self.metadata().suspect_voter(follower),
+            ReplicaNotice::SlowFollowers(slow) => self.metadata().report_slow_followers(slow),
+            ReplicaNotice::LeaseUsed => self.metadata().on_lease_used(),
+            ReplicaNotice::LeaseReleased(number) => self.metadata().on_lease_released(number),
             ReplicaNotice::FencingNeeded => self.metadata().request_fencing(),
         }
     }

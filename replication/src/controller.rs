@@ -18,6 +18,7 @@ mod health;
 mod heartbeats;
 pub mod history;
 mod leaderships;
+mod leases;
 pub mod mirror;
 mod names;
 mod partition_plan;
@@ -53,11 +54,12 @@ pub use features::{
     UpgradeType, bootstrap, check_metadata_version, feature_level, plan_common_min_isr,
     supported_features, update_features,
 };
-pub use health::{HealthReport, depends_on, plan_handover, plan_slow_handover, witnesses};
+pub use health::{HealthReport, Trouble, Verdict, depends_on, plan_verdict, witnesses};
 pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
 pub use leaderships::{
     ELECTIONS_PER_BALANCE_MAX, fence_broker, plan_leader_balance, plan_unclean_elections,
 };
+pub use leases::{LeaseState, Leases};
 pub(crate) use names::collision_key;
 pub use names::{TOPIC_NAME_CHARS_MAX, TopicNameError, check_topic_name, is_internal_topic};
 pub use partitions::{NewPartitions, create_partitions};

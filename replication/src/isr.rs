@@ -43,6 +43,10 @@ struct Follower {
     log_start: i64,
     /// Whether the log has not grown since the follower fetched at its end.
     is_idle: bool,
+    /// Whether a reassignment adds this replica.
+    is_being_added: bool,
+    /// Whether this process was excluded as slow, and has not returned to the ISR since.
+    was_excluded: bool,
     probe: slow::Probe,
 }
 
@@ -95,7 +99,7 @@ pub struct Leading {
     /// arrives.
     is_waiting: bool,
     /// The slow follower that stays out of the ISR. All other replicas are in the ISR meanwhile.
-    excluded: Option<BrokerId>,
+    exclusion: Option<slow::Exclusion>,
     followers: BTreeMap<BrokerId, Follower>,
 }
 
@@ -129,7 +133,7 @@ impl Leading {
             is_recovering: false,
             proposed: None,
             is_waiting: false,
-            excluded: None,
+            exclusion: None,
             followers: BTreeMap::new(),
         };
         leading.on_partition(partition, now_ms);
@@ -177,11 +181,15 @@ impl Leading {
             let in_sync = Follower { caught_up_ms: now_ms, ..Follower::default() };
             let unknown = Follower { broker_epoch: NO_BROKER_EPOCH, ..Follower::default() };
             let new = if self.isr.contains(id) { in_sync } else { unknown };
-            self.followers.insert(*id, previous.get(id).copied().unwrap_or(new));
+
+            let mut follower = previous.get(id).copied().unwrap_or(new);
+            follower.is_being_added = partition.adding_replicas.contains(id);
+            follower.was_excluded &= !self.isr.contains(id) || self.excluded() == Some(*id);
+            self.followers.insert(*id, follower);
         }
 
-        if self.excluded.is_some_and(|id| !self.can_spare(id, 0)) {
-            self.excluded = None;
+        if self.excluded().is_some_and(|id| !self.can_spare(id, 0)) {
+            self.exclusion = None;
         }
     }
 
@@ -205,7 +213,8 @@ impl Leading {
 
         // The high watermark must not wait for a new process because the previous one had caught up.
         if follower.broker_epoch != fetched.broker_epoch && !self.isr.contains(&fetched.broker) {
-            *follower = Follower::default();
+            let was_excluded = follower.was_excluded && follower.end.is_none();
+            *follower = Follower { was_excluded, ..Follower::default() };
         }
 
         follower.is_idle = fetched.offset >= end;
@@ -293,9 +302,17 @@ impl Leading {
         candidates.max_by_key(|(_, follower)| follower.end).map(|(id, _)| *id)
     }
 
-    /// Whether a follower is in the committed ISR.
-    pub fn is_in_sync(&self, id: BrokerId) -> bool {
-        self.isr.contains(&id)
+    /// Whether a throttle may delay a follower. A member of the ISR is exempt, and so is one that has left
+    /// it only for being slow.
+    pub fn may_throttle(&self, id: BrokerId) -> bool {
+        !self.isr.contains(&id)
+            && self.followers.get(&id).is_none_or(|follower| !follower.was_excluded)
+    }
+
+    /// Whether every follower that could be elected is known to have all records before `offset`.
+    pub fn has_isr_reached(&self, offset: i64) -> bool {
+        let mut members = self.maximal_isr().filter_map(|id| self.followers.get(&id));
+        members.all(|follower| follower.has_reached(offset))
     }
 
     /// Returns the committed ISR plus the replicas that a pending proposal adds.
@@ -322,7 +339,7 @@ impl Leading {
         let mut smallest = end;
         for (id, follower) in &self.followers {
             let is_joining = || {
-                let is_recent = lag.allows(follower) && self.excluded != Some(*id);
+                let is_recent = lag.allows(follower) && self.excluded() != Some(*id);
                 // A time of 0 means that the follower has not caught up while outside the ISR.
                 is_recent && follower.caught_up_ms > 0 && is_eligible(image, *id, follower)
             };
@@ -332,7 +349,7 @@ impl Leading {
             }
         }
 
-        Some(smallest)
+        Some(self.limit_to_excluded(smallest))
     }
 
     /// Returns the lag of the slowest follower, in offsets. `log` is the offset range of the
@@ -386,7 +403,7 @@ impl Leading {
         // The usual case is decided first, because this function runs for every write and fetch.
         let exceeds_lag = |follower: &Follower| !lag.allows(follower) && follower.end != Some(end);
         if self.is_fully_in_sync()
-            && self.excluded.is_none()
+            && self.exclusion.is_none()
             && !self.is_recovering
             && !self.followers.values().any(exceeds_lag)
         {
@@ -394,11 +411,11 @@ impl Leading {
         }
 
         // The excluded follower returns before another member leaves.
-        let mut others = self.followers.iter().filter(|(id, _)| self.excluded != Some(**id));
+        let mut others = self.followers.iter().filter(|(id, _)| self.excluded() != Some(**id));
         let is_needed = others.any(|(_, follower)| exceeds_lag(follower));
         let is_lagging = |id: &BrokerId| {
             self.followers.get(id).is_some_and(exceeds_lag)
-                || self.excluded == Some(*id) && !is_needed
+                || self.excluded() == Some(*id) && !is_needed
         };
         let joins = |id: &BrokerId, follower: &Follower| {
             // With a stalled high watermark, a follower that was just removed for lagging would
@@ -573,7 +590,7 @@ mod tests {
     fn excluded_follower_leaves_and_delays_nothing_although_it_fetches() {
         let image = image(&[]);
         let mut leading = replicated();
-        leading.exclude(&[BrokerId(3)], 2);
+        leading.exclude(&[BrokerId(3)], 2, 1);
         assert_eq!(leading.propose(&image, 100, 100, at(2)).as_ref().map(ids), Some(vec![1, 2]));
 
         fetch(&mut leading, 2, 150, 150, 3);
@@ -589,7 +606,7 @@ mod tests {
     #[test]
     fn excluded_follower_returns_when_another_member_leaves() {
         let mut leading = replicated();
-        leading.exclude(&[BrokerId(3)], 2);
+        leading.exclude(&[BrokerId(3)], 2, 1);
         leading.on_partition(&partition(&[1, 2], 1), 2);
         fetch(&mut leading, 3, 100, 100, 3);
 
@@ -602,7 +619,7 @@ mod tests {
     #[test]
     fn excluded_follower_never_leaves_together_with_a_lagging_one() {
         let mut leading = replicated();
-        leading.exclude(&[BrokerId(3)], 2);
+        leading.exclude(&[BrokerId(3)], 2, 1);
         fetch(&mut leading, 3, 150, 150, 500);
 
         let proposal = leading.propose(&image(&[]), 150, 100, at(500));
@@ -623,9 +640,39 @@ mod tests {
         for (situation, partition, slow, min_isr, expected) in cases {
             let mut leading = Leading::new(ME, &partition, 100, 1);
             let slow: Vec<BrokerId> = slow.iter().copied().map(BrokerId).collect();
-            leading.exclude(&slow, min_isr);
-            assert_eq!(leading.has_excluded(), expected, "{situation}");
+            leading.exclude(&slow, min_isr, 1);
+            assert_eq!(leading.excluded().is_some(), expected, "{situation}");
         }
+    }
+
+    #[test]
+    fn excluded_follower_is_not_throttled_until_it_has_returned_or_restarted() {
+        let mut leading = replicated();
+        leading.exclude(&[BrokerId(3)], 2, 1);
+        leading.on_partition(&partition(&[1, 2], 1), 2);
+        leading.exclude(&[], 2, 3);
+        assert!(!leading.may_throttle(BrokerId(3)));
+
+        let mut restarted = leading.clone();
+        let fetched =
+            FollowerFetch { broker: BrokerId(3), broker_epoch: 31, offset: 100, log_start: 0 };
+        restarted.on_fetch(fetched, 100, 4);
+        assert!(restarted.may_throttle(BrokerId(3)));
+
+        leading.on_partition(&partition(&[1, 2, 3], 2), 4);
+        leading.on_partition(&partition(&[1, 2], 3), 5);
+        assert!(leading.may_throttle(BrokerId(3)));
+    }
+
+    #[test]
+    fn replica_that_a_move_adds_stays_throttled_when_its_broker_is_slow() {
+        let moving = Partition { adding_replicas: vec![BrokerId(3)], ..partition(&[1, 2], 0) };
+        let mut leading = Leading::new(ME, &moving, 100, 1);
+        assert!(!leading.exclude(&[BrokerId(3)], 2, 1));
+
+        fetch(&mut leading, 3, 10, 100, 2);
+        assert!(!leading.exclude(&[BrokerId(3)], 2, 2));
+        assert!(leading.may_throttle(BrokerId(3)));
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::rejected::Rejections;
 use crate::metrics::savings::{Savings, StageBytes};
-use crate::metrics::slow_followers::SlowFollower;
+use crate::metrics::slow_followers::SlowStatus;
 use crate::metrics::slowest::Slowest;
 use crate::metrics::topics::TopicTally;
 
@@ -159,7 +159,7 @@ macro_rules! counters {
             /// The replicas for which their disk is too small.
             pub(crate) waiting_copies: Published<Vec<WaitingCopy>>,
             /// The followers that this node finds slow (shard 0 only).
-            pub(crate) slow_followers: Published<Vec<SlowFollower>>,
+            pub(crate) slow_followers: Published<Vec<SlowStatus>>,
             /// The background jobs for which their disk has no room.
             pub(crate) waiting_jobs: Published<Vec<WaitingJob>>,
             /// The original bytes of the led partitions in each stage of compression.

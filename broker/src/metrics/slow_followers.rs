@@ -9,16 +9,16 @@ use crate::metrics::counters::Counters;
 
 /// A follower that is slow now.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SlowFollower {
+pub(crate) struct SlowStatus {
     pub id: BrokerId,
     pub since: Mono,
-    /// When this status was published, which happens at least once a second.
+    /// When this status was published, which happens in every tick.
     pub checked_at: Mono,
     /// The longest time for which a record has waited for it since.
     pub delay_ms: u64,
 }
 
-impl SlowFollower {
+impl SlowStatus {
     pub(crate) fn duration_ms(&self) -> u64 {
         self.checked_at.since(self.since) / 1_000_000
     }
@@ -27,7 +27,7 @@ impl SlowFollower {
 /// Returns a finding for each slow follower.
 pub(super) fn findings(shards: &[&Counters]) -> Vec<FindingReport> {
     let followers = shards.first().map_or_default(|shard| shard.slow_followers.read());
-    let finding = |follower: &SlowFollower| FindingReport {
+    let finding = |follower: &SlowStatus| FindingReport {
         check: NodeCheck::SlowFollower.name().to_owned(),
         summary: format!(
             "a slow follower: broker {} has been slow for {} s, with delays of up to {} ms",

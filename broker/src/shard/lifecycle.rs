@@ -272,6 +272,8 @@ impl Supervisor<'_> {
                 self.network.open_listeners(self.cx);
             }
             MetadataNotice::Probed(caller) => self.on_probed(&caller),
+            MetadataNotice::LeaseGranted(until) => self.replicas.on_lease_granted(self.cx, until),
+            MetadataNotice::LeaseRevoked(number) => self.replicas.on_lease_revoked(self.cx, number),
             MetadataNotice::Isolated => self.replicas.sync_possible_only_copies(),
             MetadataNotice::Leave => {
                 self.metadata.on_left();

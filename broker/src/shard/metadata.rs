@@ -9,6 +9,7 @@ mod forward;
 mod health;
 pub(crate) mod history;
 mod identity;
+mod lease;
 mod local_controller;
 mod log_fetcher;
 mod log_server;
@@ -20,7 +21,6 @@ mod registration;
 mod relocation;
 mod reports;
 mod restart;
-mod slow_followers;
 mod view;
 mod voter_placement;
 mod witness;
@@ -28,7 +28,6 @@ mod witness;
 pub(crate) use controller::snapshot::BOOTSTRAP_FILE;
 pub(crate) use controller::{Registration, snapshot};
 pub(crate) use quorum::{has_quorum, metadata_log_config};
-pub(crate) use reports::slow_follower_in;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -95,8 +94,6 @@ pub(crate) enum MetadataMessage {
     Identity(Arc<Identity>),
     /// The node has become sick or has recovered.
     Condition(NodeCondition),
-    /// The followers that this node counts as slow have changed.
-    SlowFollowers(Arc<[BrokerId]>),
     /// A shard has responded to the check of a witness.
     Witnessed,
     /// A heartbeat has brought a broker's encoded report for the balancer.
@@ -125,6 +122,10 @@ pub(crate) enum MetadataNotice {
     Control(Control, Arc<str>),
     /// Another node has probed the sender.
     Probed(Caller),
+    /// `acks=1` need not wait for the ISR until this time, or until a revocation.
+    LeaseGranted(Option<Mono>),
+    /// `acks=1` must wait for the ISR. The receiver confirms the revocation with this number.
+    LeaseRevoked(u64),
     /// No controller responds, so no ISR can shrink, and this node may have the last copy of any record.
     Isolated,
     /// The controlled shutdown is complete, and the receiver stops.
@@ -163,6 +164,7 @@ pub(crate) struct Metadata {
     /// The usage of each log directory, which only shard 0 records.
     disk_histories: Vec<DiskHistory>,
     health: Health,
+    lease: lease::Lease,
     identity: Arc<Identity>,
     collected: CollectedReports,
     balancing: Balancing,
@@ -193,6 +195,7 @@ impl Metadata {
             relocation: Relocation::default(),
             disk_histories: Vec::new(),
             health: Health::new(cx),
+            lease: lease::Lease::default(),
             identity: Arc::new(Identity::new(seed)),
             collected: CollectedReports::default(),
             balancing: Balancing::default(),
@@ -267,7 +270,6 @@ impl MetadataMut<'_> {
             MetadataMessage::Controls(apis) => self.state.controller_apis = Some(apis),
             MetadataMessage::Identity(identity) => self.state.identity = identity,
             MetadataMessage::Condition(condition) => self.cx.health.condition = condition,
-            MetadataMessage::SlowFollowers(ids) => self.cx.health.slow_followers = ids,
             MetadataMessage::Witnessed => self.state.health.witnessed_at = Some(self.cx.now.mono),
         }
     }

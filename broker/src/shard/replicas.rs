@@ -16,6 +16,7 @@ mod image_changes;
 mod incoming;
 mod inherited;
 mod leading;
+mod lease;
 mod losses;
 mod merging;
 mod mirrored;
@@ -49,7 +50,7 @@ use millrace_io::slab::Key;
 use millrace_io::{Completion, FileRef, IoError, Mono, ShardId, Token};
 use millrace_replication::BrokerId;
 use millrace_replication::isr::Proposal;
-use millrace_replication::isr::slow::Late;
+use millrace_replication::isr::slow::{Late, SlowFollower};
 use millrace_replication::report::ReplicaReport;
 use millrace_wire::Uuid;
 
@@ -90,6 +91,8 @@ enum Timer {
     Replicas,
     /// The followers of the written partitions are compared.
     SlowFollowers,
+    /// The shard checks whether it can release the lease.
+    Lease,
     /// The logs that may have lost records are checked.
     Losses,
     /// A recovery that is still running logs its progress.
@@ -124,6 +127,10 @@ pub(crate) enum ReplicaMessage {
     /// The logs of this shard use a write-ahead log of the receiver.
     ToWalOwner(ShardId, wal::messages::ToOwner),
     FromWalOwner(wal::messages::FromOwner),
+    /// These followers hold back the high watermarks of the sender's partitions. Shard 0 receives this.
+    Late(Vec<Late>),
+    /// The node now counts these followers as slow.
+    Slow(Vec<BrokerId>),
 }
 
 /// What the replicas of a shard report to the controller's client on shard 0.
@@ -131,8 +138,14 @@ pub(crate) enum ReplicaMessage {
 pub(crate) enum ReplicaNotice {
     /// A partition leader proposes a new ISR.
     Propose(PartitionId, Proposal),
-    /// A follower holds back the high watermark of a partition that the sender leads.
-    Late(Late),
+    /// This follower has begun to hold back a high watermark, and no other one is slow.
+    Late(BrokerId),
+    /// The followers that the node keeps out of its ISRs have changed.
+    SlowFollowers(Vec<SlowFollower>),
+    /// A producer has written to a replicated partition with `acks=1`.
+    LeaseUsed,
+    /// The ISRs have all that the sender acknowledged before the revocation with this number.
+    LeaseReleased(u64),
     /// These replicas need a decision of the controller.
     Reports(Vec<ReplicaReport>),
     /// The sender has applied the latest image.
@@ -192,6 +205,7 @@ pub(crate) struct Replicas {
     /// When each follower last fetched from any shard, in ms.
     fetched_ms: BTreeMap<BrokerId, u64>,
     slow_followers: slow_followers::SlowFollowers,
+    lease: lease::LeaseUse,
     losses: SuspectedLosses,
     throttles: Throttles,
     tiering: Option<Box<Tiering>>,
@@ -223,6 +237,7 @@ impl Replicas {
             shared_fetchers: SharedFetchers::default(),
             fetched_ms: BTreeMap::new(),
             slow_followers: slow_followers::SlowFollowers::new(cx),
+            lease: lease::LeaseUse::default(),
             losses: SuspectedLosses::default(),
             throttles: Throttles::default(),
             tiering: Tiering::new(cx),
@@ -342,6 +357,8 @@ impl Replicas {
                 self.on_wal_user_message(cx, from, message);
             }
             ReplicaMessage::FromWalOwner(message) => self.on_wal_owner_message(cx, &message),
+            ReplicaMessage::Late(late) => self.on_late_followers(cx, &late),
+            ReplicaMessage::Slow(slow) => self.on_slow_followers(cx, slow),
             ReplicaMessage::Merge(message) => self.on_merge_message(cx, network, message),
             ReplicaMessage::Vacated { dir, directory } => self.on_vacated(cx, dir, &directory),
             ReplicaMessage::SharedCall(call) => {
@@ -370,6 +387,7 @@ impl Replicas {
             Timer::ImageChanges => self.on_image_changes_due(cx, network),
             Timer::Replicas => self.on_replicas_due(cx),
             Timer::SlowFollowers => self.on_slow_followers_due(cx),
+            Timer::Lease => self.on_lease_due(cx),
             Timer::Recovery => self.log_recovery_progress(cx),
             Timer::Losses => self.on_losses_due(cx),
             Timer::Follow(from) => self.on_follow_due(cx, network, from),

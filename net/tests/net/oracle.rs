@@ -108,6 +108,9 @@ fn without_extensions(text: &str) -> String {
         "unreachable_brokers: []",
         "nearly_full_log_dirs: []",
         "is_unreachable: false",
+        "slow_followers: []",
+        "lease_state: 0",
+        "is_lease_revoked: false",
     ] {
         text = text.replace(extension, "");
     }

@@ -12,7 +12,7 @@ use millrace_wire::PartitionId;
 
 use super::METADATA_VERSION;
 use super::features::{ELR_VERSION, MIN_ISR};
-use super::health::{HealthReports, SlowReports};
+use super::health::HealthReports;
 use super::recovery::Reports;
 use super::replica_index::ReplicaIndex;
 use crate::defaults::MinIsr;
@@ -39,21 +39,13 @@ pub struct ClusterState {
     pub(super) replicas: ReplicaIndex,
     pub(super) reports: Reports,
     pub(super) health: HealthReports,
-    pub(super) slow: SlowReports,
 }
 
 impl ClusterState {
     /// Builds the state when a node becomes the active controller. O(partitions).
     pub fn new(image: Arc<Image>, rules: ReplicaRules) -> Self {
         let replicas = ReplicaIndex::of(&image);
-        Self {
-            image,
-            rules,
-            replicas,
-            reports: Reports::default(),
-            health: HealthReports::new(),
-            slow: SlowReports::new(),
-        }
+        Self { image, rules, replicas, reports: Reports::default(), health: HealthReports::new() }
     }
 
     /// Returns the image as of the last decision.

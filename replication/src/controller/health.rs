@@ -1,21 +1,22 @@
-//! Takes the work away from a sick broker: one that sends heartbeats, but has a stalled disk or shard
-//! or cannot be reached.
+//! Gives each broker a verdict from the reports in all heartbeats.
 //!
-//! A sick broker is fenced, unless a partition has no healthy replica that could lead. It then stays
-//! unfenced for that partition, and leaves every ISR that has a healthy member.
+//! | Trouble | Evidence | It is fenced if | Otherwise it |
+//! | --- | --- | --- | --- |
+//! | Sick | It reports that it is stalled or unreachable. | Each of its partitions has another healthy leader. | Leaves those ISRs that have one. |
+//! | Silent | Its heartbeat is overdue, and two brokers find it late or unreachable. | Each of its ISRs can spare it. | Loses the leaderships that can spare it. |
+//! | Slow | Two leaders have found it late again and again. | Never, because it could not show that it has recovered. | Likewise. |
 //!
-//! A *slow* broker is one that several leaders keep out of their ISRs. It stays unfenced, and loses
-//! the leaderships of the partitions that can spare it.
+//! A silent or slow broker keeps its leaderships while it holds a lease (`leases.rs`).
 
 use std::collections::BTreeMap;
 
 use millrace_wire::PartitionId;
 
 use super::cluster_state::ClusterState;
-use super::leaderships::{plan_broker_partitions, plan_partitions};
+use super::leaderships::{fence_broker, plan_broker_partitions, plan_partitions};
 use super::partition_plan::BrokerTransition;
 use crate::image::{Image, Partition};
-use crate::isr::slow::can_spare;
+use crate::isr::slow::{LASTING_DELAYS, SlowFollower, can_spare};
 use crate::placement::FullDirs;
 use crate::record::Record;
 use crate::types::BrokerId;
@@ -32,6 +33,8 @@ pub struct HealthReport {
     pub is_sick: bool,
     /// The brokers that do not respond to this one, among those for which it is a witness.
     pub unreachable: Vec<BrokerId>,
+    /// The followers that the broker keeps out of its ISRs.
+    pub slow_followers: Vec<SlowFollower>,
     /// The broker's log directories that are nearly full.
     pub full_dirs: FullDirs,
 }
@@ -39,8 +42,27 @@ pub struct HealthReport {
 /// The latest report of each broker, with the broker epoch of its sender.
 pub(super) type HealthReports = BTreeMap<BrokerId, (i64, HealthReport)>;
 
-/// The followers that each broker finds slow, with the broker epoch of the sender. No list is empty.
-pub(super) type SlowReports = BTreeMap<BrokerId, (i64, Vec<BrokerId>)>;
+/// Why a broker cannot do its work. The module's documentation has the evidence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trouble {
+    /// It sends heartbeats, but has a stalled disk or shard or cannot be reached.
+    Sick,
+    /// It responds to no node.
+    Silent,
+    /// It keeps delaying the writes of other leaders.
+    Slow,
+}
+
+/// What the controller does with a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It keeps its work.
+    Keep,
+    /// It stays unfenced, and other replicas lead as far as they can.
+    MoveLeaderships(Trouble),
+    /// It loses all of its work.
+    Fence,
+}
 
 /// Returns the brokers that check whether `target` can be reached: the next live ones by id.
 pub fn witnesses(image: &Image, target: BrokerId) -> impl Iterator<Item = BrokerId> {
@@ -102,39 +124,45 @@ impl ClusterState {
         witnesses.peek().is_some() && witnesses.all(fails_to_reach)
     }
 
-    /// Replaces the followers that a broker finds slow, unless another process is registered.
-    pub fn set_slow_followers(&mut self, broker: BrokerId, epoch: i64, followers: Vec<BrokerId>) {
-        if self.image().broker(broker).is_none_or(|registered| registered.epoch != epoch) {
-            return;
-        }
-
-        if followers.is_empty() {
-            self.slow.remove(&broker);
-        } else {
-            self.slow.insert(broker, (epoch, followers));
-        }
-    }
-
-    /// Whether several live brokers find this one slow.
-    pub fn is_slow(&self, broker: BrokerId) -> bool {
-        let reporters = self.slow.iter().filter(|(reporter, (epoch, followers))| {
-            let registered = self.image().broker(**reporter);
-            followers.contains(&broker)
-                && registered.is_some_and(|reporter| reporter.is_live() && reporter.epoch == *epoch)
+    /// Whether several live brokers find this one late, and have seen at least `delays` of its delays end.
+    pub(super) fn is_late(&self, broker: BrokerId, delays: i8) -> bool {
+        let names_it = |slow: &SlowFollower| slow.id == broker && slow.delays >= delays;
+        let reporters = self.health.iter().filter(|(reporter, (_, report))| {
+            report.slow_followers.iter().any(names_it)
+                && self.is_live(**reporter)
+                && self.health_of(**reporter).is_some()
         });
         reporters.count() >= REPORTERS_MIN
     }
 
-    /// Whether several brokers confirm that a broker without heartbeats does not respond.
-    pub fn is_confirmed_silent(&self, broker: BrokerId) -> bool {
-        self.is_slow(broker)
-            || self.is_unreachable(broker)
-                && witnesses(self.image(), broker).count() >= REPORTERS_MIN
+    /// Returns a broker's trouble. `is_overdue` refers to its heartbeat. O(brokers).
+    pub fn trouble(&self, broker: BrokerId, is_overdue: bool) -> Option<Trouble> {
+        let is_unreachable = || {
+            self.is_unreachable(broker) && witnesses(self.image(), broker).count() >= REPORTERS_MIN
+        };
+
+        if self.is_sick(broker) {
+            Some(Trouble::Sick)
+        } else if is_overdue && (self.is_late(broker, 0) || is_unreachable()) {
+            Some(Trouble::Silent)
+        } else {
+            self.is_late(broker, LASTING_DELAYS).then_some(Trouble::Slow)
+        }
+    }
+
+    /// Returns the verdict on a broker. O(its replicas), if it has trouble.
+    pub fn verdict(&self, broker: BrokerId, trouble: Option<Trouble>) -> Verdict {
+        match trouble {
+            None => Verdict::Keep,
+            Some(Trouble::Sick) if !self.is_indispensable(broker) => Verdict::Fence,
+            Some(Trouble::Silent) if self.can_fence_early(broker) => Verdict::Fence,
+            Some(trouble) => Verdict::MoveLeaderships(trouble),
+        }
     }
 
     /// Whether each replicated partition keeps two replicas in its ISR, and `min.insync.replicas`,
     /// if the broker is fenced.
-    pub fn can_fence_early(&self, broker: BrokerId) -> bool {
+    fn can_fence_early(&self, broker: BrokerId) -> bool {
         let mut partitions =
             self.replicas.replicas_of(broker).filter_map(|key| self.partition(key));
         partitions.all(|(topic, partition)| {
@@ -149,30 +177,36 @@ impl ClusterState {
     }
 
     /// Whether a sick broker must be unfenced for the sake of some partition.
-    pub(super) fn is_indispensable(&self, broker: BrokerId) -> bool {
+    fn is_indispensable(&self, broker: BrokerId) -> bool {
         let mut partitions =
             self.replicas.replicas_of(broker).filter_map(|key| self.partition(key));
         partitions.any(|(_, partition)| self.has_no_substitute(partition, broker))
     }
 }
 
-/// Returns the records that remove a sick broker from each ISR that has a healthy member.
-pub fn plan_handover(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
-    if !state.is_sick(broker) {
-        return Vec::new();
+/// Returns the records that carry out a verdict.
+pub fn plan_verdict(state: &ClusterState, broker: BrokerId, verdict: Verdict) -> Vec<Record> {
+    match verdict {
+        Verdict::Keep => Vec::new(),
+        Verdict::Fence => fence_broker(state, broker),
+        Verdict::MoveLeaderships(Trouble::Silent | Trouble::Slow) => plan_handover(state, broker),
+        // A sick broker fetches nothing, so it also leaves the ISRs in which it follows.
+        Verdict::MoveLeaderships(Trouble::Sick) => {
+            plan_broker_partitions(state, broker, BrokerTransition::Stopped(broker), |partition| {
+                partition.isr.contains(&broker) && !state.has_no_substitute(partition, broker)
+            })
+        }
     }
-    plan_broker_partitions(state, broker, BrokerTransition::Stopped(broker), |partition| {
-        partition.isr.contains(&broker) && !state.has_no_substitute(partition, broker)
-    })
 }
 
-/// Returns the records that move the leaderships of a slow or silent broker, and remove it from those
-/// ISRs. It keeps the partitions that cannot spare it, or that have another slow replica.
-pub fn plan_slow_handover(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
+/// Returns the records that move a broker's leaderships, and remove it from those ISRs. It keeps the
+/// partitions that cannot spare it, or that have another replica with trouble.
+fn plan_handover(state: &ClusterState, broker: BrokerId) -> Vec<Record> {
     let is_movable = |key: &PartitionId| {
         let Some((topic, partition)) = state.partition(*key) else { return false };
         let replicas = partition.replicas.iter().copied();
-        let is_fit = |id| state.can_lead(partition, id) && !state.is_slow(id) && !state.is_sick(id);
+        let is_fit =
+            |id| state.can_lead(partition, id) && !state.is_late(id, 0) && !state.is_sick(id);
 
         partition.leader == broker
             && replicas.clone().all(|id| id == broker || is_fit(id))

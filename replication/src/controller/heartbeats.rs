@@ -20,8 +20,9 @@ use millrace_wire::Uuid;
 
 use super::cluster_state::ClusterState;
 use super::directories::{cordon, plan_lost_directories};
-use super::health::plan_handover;
+use super::health::{Trouble, Verdict, plan_verdict};
 use super::leaderships::{fence_broker, plan_leave, unchanged, unfence_broker};
+use super::leases::{LeaseState, Leases};
 use super::{Refusal, RefusalKind};
 use crate::image::{BrokerRegistration, Image};
 use crate::record::{BrokerRegistrationChangeRecord, Record};
@@ -58,6 +59,8 @@ pub struct Heartbeats {
     session_ms: u64,
     reconnect_ms: u64,
     sessions: BTreeMap<BrokerId, Session>,
+    /// The leases that the heartbeats renew.
+    pub leases: Leases,
 }
 
 /// The contents of a BrokerHeartbeat request.
@@ -73,6 +76,8 @@ pub struct HeartbeatRequest {
     pub want_fence: bool,
     /// Whether the broker asks to shut down.
     pub want_shut_down: bool,
+    /// The state of the broker's lease.
+    pub lease: LeaseState,
     /// Log directories that have failed.
     pub offline_log_dirs: Vec<Uuid>,
     /// The log directories that must not get new replicas, or `None` if the broker does not report
@@ -91,6 +96,8 @@ pub struct HeartbeatOutcome {
     pub should_shut_down: bool,
     /// Whether the other brokers report that they cannot reach this one.
     pub is_unreachable: bool,
+    /// Whether the broker must treat `acks=1` as `acks=all`, and release its lease.
+    pub is_lease_revoked: bool,
 }
 
 /// A broker's lifecycle state.
@@ -136,8 +143,13 @@ impl BrokerState {
 
 impl Heartbeats {
     /// Creates an empty session table. `session_ms` is `broker.session.timeout.ms`.
-    pub const fn new(session_ms: u64) -> Self {
-        Self { session_ms, reconnect_ms: RECONNECT_MS_MAX, sessions: BTreeMap::new() }
+    pub fn new(session_ms: u64) -> Self {
+        Self {
+            session_ms,
+            reconnect_ms: RECONNECT_MS_MAX,
+            sessions: BTreeMap::new(),
+            leases: Leases::default(),
+        }
     }
 
     /// Sets how long a broker may take to reconnect after its connection closed.
@@ -294,11 +306,23 @@ pub fn heartbeat(
     // The broker epoch is the offset of the broker's registration record.
     let is_caught_up = request.applied_offset >= broker.epoch;
     let before = broker_state(broker);
+    let leads = state.replicas.leads(broker.id);
+
+    // A healthy broker that asks to give up its leaderships releases its lease first.
+    let is_planned = leads && !is_sick && (request.want_fence || request.want_shut_down);
+    if is_planned {
+        heartbeats.leases.revoke(state, broker.id, now_ms);
+    }
+    let awaits_release = is_planned && request.lease == LeaseState::Held;
+    let is_leased =
+        heartbeats.leases.renew(state, broker.id, request.lease, request.applied_offset, now_ms);
+
     let response = |after: BrokerState| HeartbeatOutcome {
         is_caught_up,
         is_fenced: matches!(after, BrokerState::Fenced | BrokerState::Stopped),
         should_shut_down: after == BrokerState::Stopped,
         is_unreachable: state.is_unreachable(broker.id),
+        is_lease_revoked: !is_leased,
     };
 
     // Failed directories are handled first. The next heartbeat repeats any requested state change.
@@ -313,12 +337,14 @@ pub fn heartbeat(
     let handover_offset =
         heartbeats.sessions.get(&broker.id).map_or(-1, |session| session.handover_offset);
     // The request of a sick broker may be based on outdated metadata.
-    let want_fence = if is_sick { !state.is_indispensable(broker.id) } else { request.want_fence };
+    let verdict = state.verdict(broker.id, is_sick.then_some(Trouble::Sick));
+    let want_fence =
+        if is_sick { verdict == Verdict::Fence } else { request.want_fence && !awaits_release };
     let after = before.next(TransitionInputs {
         fence: want_fence || !can_serve,
-        shut_down: request.want_shut_down,
+        shut_down: request.want_shut_down && !awaits_release,
         is_caught_up,
-        leads: state.replicas.leads(broker.id),
+        leads,
         is_handover_applied: handover_offset <= heartbeats.offset_applied_by_others(broker.id),
     });
 
@@ -333,7 +359,7 @@ pub fn heartbeat(
             std::iter::once(change.into()).chain(moved).collect()
         }
         (_, BrokerState::Fenced | BrokerState::Stopped) => fence_broker(state, broker.id),
-        (_, BrokerState::Unfenced) => plan_handover(state, broker.id),
+        (_, BrokerState::Unfenced) => plan_verdict(state, broker.id, verdict),
         (_, BrokerState::ControlledShutdown) => Vec::new(),
     };
 

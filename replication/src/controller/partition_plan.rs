@@ -250,7 +250,7 @@ impl<'a> PartitionPlan<'a> {
         let in_order = preferred.into_iter().chain([&self.old.leader]).chain(&self.replicas);
         let candidates = in_order.filter(|id| has_committed_records(id));
         // A slow broker gains no leadership that another can take. `health.rs` moves those it has.
-        let is_avoided = |id: BrokerId| id != self.old.leader && self.state.is_slow(id);
+        let is_avoided = |id: BrokerId| id != self.old.leader && self.state.is_late(id, 0);
         if let Some(leader) =
             candidates.min_by_key(|id| (self.is_shortened(**id), is_avoided(**id)))
         {

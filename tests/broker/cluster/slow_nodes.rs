@@ -1,11 +1,12 @@
-//! What an operator sees of a follower that stops. The simulator checks the times and the traps.
+//! What an operator sees of a follower or a controller that stops. The simulator checks the times and the traps.
 
 use std::process::Command;
 use std::time::Duration;
 
 use millrace_engine::ProducerStamp;
+use millrace_net::messages::produce::ProduceRequest;
 
-use crate::support::{Cluster, MILLRACE, PLACED, batch, metrics, wait_until};
+use crate::support::{Cluster, MILLRACE, PLACED, batch, metrics, produce_request, wait_until};
 
 #[test]
 fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
@@ -39,4 +40,26 @@ fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
     cluster.node_mut(3).resume();
     cluster.node(1).wait_for_log("broker 3 keeps up again");
     cluster.client().await_replicas(PLACED);
+}
+
+#[test]
+fn leader_without_a_controller_acknowledges_only_what_its_follower_has() {
+    let mut cluster = Cluster::start(5);
+    let (_, voters) = cluster.quorum().unwrap();
+    let replicas: Vec<i32> = (1..=5).filter(|id| !voters.contains(id)).collect();
+    cluster.client().create_topic_on(PLACED, &replicas, &[]);
+    let mut connection = cluster.node(replicas[0]).connect();
+    let mut write = |timeout_ms| {
+        let records = batch(ProducerStamp::default(), ["record"]);
+        let request = ProduceRequest { acks: 1, timeout_ms, ..produce_request(PLACED, 0, records) };
+        connection.request(&request, 9).unwrap().responses[0].partition_responses[0].error_code
+    };
+    assert_eq!(write(30_000), 0);
+
+    voters.iter().for_each(|id| cluster.node_mut(*id).pause());
+    cluster.node(replicas[0]).wait_for_log("event=lease_expired");
+    assert_eq!(write(30_000), 0);
+
+    cluster.node_mut(replicas[1]).pause();
+    assert_eq!(write(100), millrace_net::ErrorCode::RequestTimedOut.code());
 }

@@ -17,6 +17,8 @@
 //!   --service       faults on all nodes at once, and backlogs on thin links
 //!   --retention     a foreign file, a small disk or a wrong clock on one node
 //!   --slow          a node that stutters or freezes, and healthy clusters that look alike
+//!   --compare       slow nodes and second faults, with and without their detection
+//!   --handovers     changes of leader under a load with acks=1
 //!   --space         random settings, copies and repairs on disks that hold more than their size
 //!   --boundaries    boundary values in every field of every request, and restarts
 //!   --bad-source    boundary values in the responses of a mirror's source
@@ -80,6 +82,8 @@ enum Kind {
     Service,
     Retention,
     Slow,
+    Compare,
+    Handovers,
     Space,
     Boundaries,
     BadSource,
@@ -154,6 +158,8 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--service" => options.kind = Kind::Service,
             "--retention" => options.kind = Kind::Retention,
             "--slow" => options.kind = Kind::Slow,
+            "--compare" => options.kind = Kind::Compare,
+            "--handovers" => options.kind = Kind::Handovers,
             "--space" => options.kind = Kind::Space,
             "--boundaries" => options.kind = Kind::Boundaries,
             "--bad-source" => options.kind = Kind::BadSource,
@@ -167,7 +173,8 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
                 let flags = "--seeds --start --time --broker --log --cluster --quorum --power \
                              --share --transactions --moves --tier --mirror --boundaries \
                              --disaster --balance --zones --bad-source --bad-store --service \
-                             --retention --slow --space --compressed --tell --all --plant";
+                             --retention --slow --compare --handovers \
+                             --space --compressed --tell --all --plant";
                 return Err(format!("{other} is none of {flags}"));
             }
         }
@@ -192,6 +199,8 @@ impl Options {
             Kind::Service => " --service",
             Kind::Retention => " --retention",
             Kind::Slow => " --slow",
+            Kind::Compare => " --compare",
+            Kind::Handovers => " --handovers",
             Kind::Space => " --space",
             Kind::Boundaries => " --boundaries",
             Kind::BadSource => " --bad-source",
@@ -279,6 +288,8 @@ fn play(options: &Options, seed: u64) -> Outcome {
         Kind::Service => cluster::service::play(seed, options.cluster_plant, report),
         Kind::Retention => cluster::service::retention::play(seed, report),
         Kind::Slow => cluster::service::slow_nodes::play(seed, report),
+        Kind::Compare => cluster::service::slow_nodes::comparison::play(seed, report),
+        Kind::Handovers => cluster::service::slow_nodes::handovers::play(seed, report),
         Kind::Space => cluster::service::space::play(seed, report),
         Kind::Boundaries => cluster::boundaries::play(seed, options.cluster_plant, report).0,
         Kind::BadSource => cluster::mirror::boundaries::play(seed, report),

@@ -139,6 +139,35 @@ pub(crate) enum BrokerRequest {
     Reassign(Vec<Reassignment>, FactorChange),
 }
 
+impl AdminRequest {
+    /// Returns a copy of a request that may replace a healthy leader, so that it can be decided again.
+    pub(crate) fn copy_if_planned(&self) -> Option<Self> {
+        let Self::Brokers(request) = self else { return None };
+
+        #[expect(
+            clippy::wildcard_enum_match_arm,
+            reason = "heartbeats wait for the lease themselves"
+        )]
+        let copy = match request {
+            BrokerRequest::AlterPartitions { broker, epoch, changes } => {
+                BrokerRequest::AlterPartitions {
+                    broker: *broker,
+                    epoch: *epoch,
+                    changes: changes.clone(),
+                }
+            }
+            BrokerRequest::ElectLeaders(kind, partitions) => {
+                BrokerRequest::ElectLeaders(*kind, partitions.clone())
+            }
+            BrokerRequest::Reassign(moves, factor) => {
+                BrokerRequest::Reassign(moves.clone(), *factor)
+            }
+            _ => return None,
+        };
+        Some(Self::Brokers(copy))
+    }
+}
+
 /// A client request that is being forwarded to the controller.
 #[derive(Debug)]
 pub(crate) struct Forwarded {
@@ -209,5 +238,4 @@ pub(crate) type ConnectionId = (ShardId, Key);
 pub(crate) struct Observations {
     pub reports: Vec<ReplicaReport>,
     pub health: HealthReport,
-    pub slow_followers: Vec<BrokerId>,
 }

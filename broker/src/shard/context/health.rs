@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use millrace_io::{Mono, ShardId};
-use millrace_replication::BrokerId;
 
 use crate::health::Stalls;
 
@@ -25,11 +24,17 @@ pub(crate) struct NodeHealth {
     pub stalls: Arc<Stalls>,
     /// When a follower last fetched from any shard, which proves that the node can be reached.
     pub follower_fetched_at: Option<Mono>,
-    /// The followers that this node keeps out of its ISRs, in order (`metadata/slow_followers.rs`).
-    pub slow_followers: Arc<[BrokerId]>,
+    /// Until when `acks=1` need not wait for the ISR (`metadata/lease.rs`). It is `None` while the
+    /// controller in this process grants the lease, because that one fences no broker of its own.
+    pub lease_until: Option<Mono>,
 }
 
 impl NodeHealth {
+    #[inline]
+    pub(crate) fn holds_lease(&self, now: Mono) -> bool {
+        self.lease_until.is_none_or(|until| now < until)
+    }
+
     pub(crate) fn is_shard_stalled(&self, shard: ShardId) -> bool {
         self.stalls.shards.get(usize::from(shard.0)).is_some_and(|status| status.is_stalled)
     }

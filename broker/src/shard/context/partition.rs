@@ -417,6 +417,8 @@ pub(crate) struct FutureLog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Acks {
     Leader,
+    /// Like `Leader`, on a node without its lease. The response waits for the ISR or for the lease.
+    Unleased,
     All,
     /// Like `All`, for a merged batch. `min.insync.replicas` was checked as each part arrived, and
     /// must not reject the parts that need only the leader.

@@ -144,6 +144,7 @@ impl MetadataMut<'_> {
             controller.on_applied(self.cx.now, &mut self.cx.ops);
             self.execute_actions();
         }
+        self.report_lease();
     }
 
     /// Handles the completion of an operation on the metadata log, its snapshots or `quorum-state`.

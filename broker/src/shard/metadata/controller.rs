@@ -18,7 +18,7 @@ pub(crate) mod brokers;
 pub(crate) mod internal_topics;
 pub(crate) mod lead;
 pub(crate) mod quorum;
-mod slow_brokers;
+mod verdicts;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -191,6 +191,8 @@ pub(crate) struct Controller {
     own_full_dirs: FullDirs,
     balancer: BalancerHost,
     queue: VecDeque<QueuedRequest>,
+    /// The requests that wait until a leader has released its lease.
+    parked: Vec<QueuedRequest>,
     /// The token buckets of the controller mutation quota.
     buckets: Buckets,
     mirrors: millrace_mirror::Controller,
@@ -227,6 +229,7 @@ impl Controller {
             own_full_dirs: FullDirs::new(),
             balancer: BalancerHost::default(),
             queue: VecDeque::new(),
+            parked: Vec::new(),
             buckets: Buckets::new(View::of(&setup.statics).quota_window(
                 setting!("controller.quota.window.num"),
                 setting!("controller.quota.window.size.seconds"),
@@ -483,6 +486,7 @@ impl Controller {
                 self.append(now, ops, Requester::Clients(vec![response]), entries);
             }
         }
+        self.announce_revocation(now, ops);
     }
 
     /// Takes the oldest request that need not wait for the cluster to form.
@@ -503,10 +507,40 @@ impl Controller {
         self.queue.remove(self.queue.iter().position(|queued| !must_wait(queued))?)
     }
 
-    /// Decides the next queued request. It is refused if a field of its records is too long.
+    /// Decides the next queued request that need not wait for a lease.
     fn decide_next(&mut self, now: Now) -> Option<(Entries, PendingResponse)> {
-        let QueuedRequest { ticket, request, charge } = self.take_request(now)?;
-        let cause = Cause::of_request(&self.image, &request);
+        loop {
+            let queued = self.take_request(now)?;
+            let cause = Cause::of_request(&self.image, &queued.request);
+            let copy = queued.request.copy_if_planned();
+            let (entries, response) = self.decide_queued(now, queued);
+
+            match copy {
+                Some(request) if !self.admit(now, &entries.records) => {
+                    self.parked.push(QueuedRequest {
+                        ticket: response.ticket,
+                        request,
+                        charge: None,
+                    });
+                }
+                Some(_) | None => {
+                    self.explain(&entries.records, cause);
+                    return Some((entries, response));
+                }
+            }
+        }
+    }
+
+    /// Lets the requests that wait for a lease be decided again.
+    fn unpark(&mut self) {
+        for queued in self.parked.drain(..).rev() {
+            self.queue.push_front(queued);
+        }
+    }
+
+    /// Decides a request. It is refused if a field of its records is too long.
+    fn decide_queued(&mut self, now: Now, queued: QueuedRequest) -> (Entries, PendingResponse) {
+        let QueuedRequest { ticket, request, charge } = queued;
         let mut wait_ms = 0;
         let (entries, response) = self
             .decide(now, request, charge.as_ref(), &mut wait_ms)
@@ -515,7 +549,6 @@ impl Controller {
                 Ok((entries, response))
             })
             .unwrap_or_else(|refusal| (Entries::default(), AdminResponse::Refused(refusal)));
-        self.explain(&entries.records, cause);
 
         if wait_ms > 0
             && let Some(charge) = charge
@@ -523,7 +556,7 @@ impl Controller {
             let client = QuotaClient { user: charge.user.name(), id: &charge.client_id };
             self.buckets.record_throttle(client, wait_ms);
         }
-        Some((entries, PendingResponse { ticket, response, wait_ms }))
+        (entries, PendingResponse { ticket, response, wait_ms })
     }
 
     /// Records the cause of records that are about to be appended, for the log.

@@ -11,13 +11,13 @@ use millrace_io::{Mono, ShardId};
 use millrace_quorum::RoleName;
 use millrace_replication::BrokerId;
 use millrace_replication::controller::{HealthReport, depends_on};
+use millrace_replication::isr::slow::SlowFollower;
 use tracing::{error, info, warn};
 
 use crate::health::{Progress, StallTimeout, Tracker};
 use crate::logging::target;
 use crate::shard::context::{Context, NodeCondition};
 use crate::shard::metadata::registration::Phase;
-use crate::shard::metadata::slow_followers::SlowFollowers;
 use crate::shard::metadata::witness::{REDIAL_MS, Witness};
 use crate::shard::metadata::{MetadataMessage, MetadataMut, Timer};
 use crate::shard::network::PeerEvent;
@@ -46,9 +46,6 @@ pub(super) struct Health {
     report: HealthReport,
     /// The report in the last heartbeat.
     sent: HealthReport,
-    pub(super) slow_followers: SlowFollowers,
-    /// The slow followers in the last heartbeat.
-    sent_slow: Vec<BrokerId>,
     /// Whether the controller has responded to a heartbeat that reported the sickness.
     is_relieved: bool,
     /// Whether all stalled resources work again, and a partition cannot wait for their hold-down.
@@ -77,8 +74,6 @@ impl Health {
             unreachable_error_at: None,
             report: HealthReport::default(),
             sent: HealthReport::default(),
-            slow_followers: SlowFollowers::default(),
-            sent_slow: Vec::new(),
             is_relieved: false,
             is_needed: false,
             is_fenced: false,
@@ -93,15 +88,14 @@ impl Health {
         self.report.is_sick
     }
 
-    /// Returns the report and the slow followers for the heartbeat that is being sent.
-    pub(super) fn for_heartbeat(&mut self) -> (HealthReport, Vec<BrokerId>) {
+    /// Returns the report for the heartbeat that is being sent.
+    pub(super) fn for_heartbeat(&mut self) -> HealthReport {
         self.sent.clone_from(&self.report);
-        self.sent_slow = self.slow_followers.confirmed();
-        (self.report.clone(), self.sent_slow.clone())
+        self.report.clone()
     }
 
     fn has_news(&self) -> bool {
-        self.report != self.sent || self.slow_followers.confirmed() != self.sent_slow
+        self.report != self.sent
     }
 }
 
@@ -156,11 +150,16 @@ impl MetadataMut<'_> {
             health.report.unreachable = health.witness.check(self.cx, self.network, timeout);
         }
 
-        self.expire_slow_followers(timeout);
         self.update_condition();
         self.skip_unresponsive_shards();
         self.resign_if_stalled(timeout);
         self.report_health(timeout);
+    }
+
+    /// Names the followers that this node keeps out of its ISRs to the controller.
+    pub(crate) fn report_slow_followers(&mut self, followers: Vec<SlowFollower>) {
+        self.state.health.report.slow_followers = followers;
+        self.check_health_soon();
     }
 
     /// Handles an event of a witness's channel. A broker that responds again is reported at once.
@@ -185,9 +184,7 @@ impl MetadataMut<'_> {
             && let Some(controller) = &mut self.state.controller
         {
             let report = HealthReport { full_dirs: self.cx.full_dirs(), ..health.report.clone() };
-            let slow = health.slow_followers.confirmed();
-            let is_unreachable =
-                controller.on_own_health(self.cx.now, &mut self.cx.ops, report, slow);
+            let is_unreachable = controller.on_own_health(self.cx.now, &mut self.cx.ops, report);
             self.execute_actions();
             self.observe_reachability(timeout, is_unreachable);
         }

@@ -116,6 +116,9 @@ impl MetadataMut<'_> {
             return self.leave();
         }
 
+        if self.state.member.is_none() {
+            self.renew_own_lease();
+        }
         let Some(controller) = &mut self.state.controller else { return };
         let wait_ms = controller.on_time(self.cx.now, &mut self.cx.ops);
         self.execute_actions();
@@ -128,6 +131,15 @@ impl MetadataMut<'_> {
                 Some(deadline),
                 Timer::Sessions,
             );
+        }
+    }
+
+    /// Reports the lease of this broker, which sends no heartbeats.
+    fn renew_own_lease(&mut self) {
+        let state = self.request_lease(self.cx.image.offset());
+        if let Some(controller) = &mut self.state.controller {
+            let is_granted = controller.on_own_lease(self.cx.now, state);
+            self.on_lease_decided(is_granted);
         }
     }
 

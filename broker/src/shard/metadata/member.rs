@@ -222,6 +222,8 @@ impl MetadataMut<'_> {
             (Controller, Lost) => {
                 let has_succeeded = false;
                 self.on_directories_assigned(has_succeeded);
+                // The controller fences a broker soon after its connection has closed.
+                self.revoke_lease();
             }
             (Forwarding, Ready) => {
                 let apis: Arc<[ApiVersion]> = self.network.peers().versions(channel).into();

@@ -546,7 +546,7 @@ impl MetadataMut<'_> {
 
     /// Reports to Raft that a node is late as a follower. If it leads the quorum and a majority of the
     /// voters finds it late, they elect another without waiting for the fetch timeout.
-    pub(super) fn suspect_voter(&mut self, id: BrokerId) {
+    pub(crate) fn suspect_voter(&mut self, id: BrokerId) {
         let is_explicit = self
             .cx
             .setup

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use millrace_net::messages::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
-use millrace_net::messages::broker_heartbeat::BrokerHeartbeatRequest;
+use millrace_net::messages::broker_heartbeat::{BrokerHeartbeatRequest, SlowFollower};
 use millrace_net::messages::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
 use millrace_net::messages::controller_registration::ControllerRegistrationRequest;
 use millrace_net::{ApiKey, ErrorCode};
@@ -169,8 +169,14 @@ impl MetadataMut<'_> {
     }
 
     fn send_heartbeat(&mut self) {
+        let Some(applied) = self.state.member.as_ref().map(|member| member.applied) else { return };
+        let lease = self.request_lease(applied);
         let Some(member) = &self.state.member else { return };
-        let (health, slow_followers) = self.state.health.for_heartbeat();
+        let health = self.state.health.for_heartbeat();
+        let slow_followers = health
+            .slow_followers
+            .iter()
+            .map(|slow| SlowFollower { broker_id: slow.id.0, delays: slow.delays });
         // Apache Kafka and earlier versions ignore `is_sick`, and need the request to be fenced.
         let is_dispensable = health.is_sick && !is_last_replica(self.cx);
 
@@ -183,7 +189,9 @@ impl MetadataMut<'_> {
             offline_log_dirs: member.lost_dirs.clone(),
             cordoned_log_dirs: cordoned_ids(self.cx),
             load_report: self.state.balancing.for_heartbeat(self.cx),
-            replica_states: self.state.collected.for_heartbeat(&slow_followers),
+            replica_states: self.state.collected.for_heartbeat(),
+            slow_followers: slow_followers.collect(),
+            lease_state: lease as i8,
             is_sick: health.is_sick,
             unreachable_brokers: health.unreachable.iter().map(|broker| broker.0).collect(),
             nearly_full_log_dirs: self.cx.full_dirs().into_iter().collect(),
@@ -250,8 +258,9 @@ impl MetadataMut<'_> {
             self.cx.send_all(|| MetadataNotice::Isolated);
         }
 
+        self.log_lease_expiry();
         self.notify_controller();
-        self.schedule_heartbeat(heartbeat_ms(self.cx));
+        self.schedule_heartbeat(self.heartbeat_interval_ms());
     }
 
     /// Handles the response to a registration, directory assignment or heartbeat.
@@ -291,6 +300,13 @@ impl MetadataMut<'_> {
             if response.error_code == 0 {
                 self.on_heartbeat(response.is_fenced, response.should_shut_down);
                 self.on_health_acknowledged(response.is_unreachable);
+                // Apache Kafka and earlier versions revoke no lease.
+                let is_serving =
+                    self.state.member.as_ref().is_some_and(|member| member.phase == Phase::Serving);
+                self.on_lease_decided(
+                    is_serving && !response.is_fenced && !response.is_lease_revoked,
+                );
+                self.report_lease();
             }
             Some(response.error_code)
         }
@@ -348,7 +364,7 @@ impl MetadataMut<'_> {
         debug!(target: target::CLUSTER, is_fenced, should_shut_down, "the controller has accepted a heartbeat");
 
         self.state.health.is_fenced = is_fenced;
-        let regular_ms = heartbeat_ms(self.cx);
+        let regular_ms = self.heartbeat_interval_ms();
         let Some(member) = &mut self.state.member else { return };
         member.last_error = None;
         member.responded_at = self.cx.now.mono;
@@ -453,6 +469,7 @@ impl MetadataMut<'_> {
         member.phase = Phase::Leaving;
         member.leave_by = Some(self.cx.now.mono.plus_ms(LEAVE_MS_MAX));
         member.responded_at = self.cx.now.mono;
+        self.revoke_lease();
         self.schedule_heartbeat(0);
         true
     }
@@ -521,7 +538,7 @@ fn cordoned_ids(cx: &Context) -> Option<Vec<Uuid>> {
     Some(cx.cordoned_log_dirs().into_iter().filter_map(|dir| *cx.directory_ids.get(dir)?).collect())
 }
 
-fn heartbeat_ms(cx: &Context) -> u64 {
+pub(super) fn heartbeat_ms(cx: &Context) -> u64 {
     match cx.setup.membership() {
         Some(membership) => membership.heartbeat_ms,
         None => View::of(&cx.setup.statics).unsigned(setting!("broker.heartbeat.interval.ms")),

@@ -13,14 +13,6 @@ use crate::shard::metadata::MetadataMut;
 
 /// The most reports in one heartbeat. The others follow when these are settled.
 const REPORTS_MAX: usize = 10_000;
-/// The condition of a report about a slow follower, whose id takes the place of the partition's index.
-/// Earlier versions ignore a condition that they do not know.
-const SLOW_FOLLOWER: i8 = 64;
-
-/// Returns the slow follower that an entry of a heartbeat names, if it is such a report.
-pub(crate) fn slow_follower_in(state: &ReplicaState) -> Option<BrokerId> {
-    (state.condition == SLOW_FOLLOWER).then_some(BrokerId(state.partition_index))
-}
 
 #[derive(Debug, Default)]
 pub(super) struct CollectedReports {
@@ -45,7 +37,7 @@ impl CollectedReports {
     }
 
     /// The reports for the heartbeat that is being sent.
-    pub(super) fn for_heartbeat(&mut self, slow_followers: &[BrokerId]) -> Vec<ReplicaState> {
+    pub(super) fn for_heartbeat(&mut self) -> Vec<ReplicaState> {
         self.is_unsent = false;
 
         let epoch = |&(epoch, start_offset): &(i32, i64)| EpochStart { epoch, start_offset };
@@ -58,12 +50,7 @@ impl CollectedReports {
             high_watermark: report.log.high_watermark,
             epochs: report.log.epochs.iter().map(epoch).collect(),
         };
-        let slow = |follower: &BrokerId| ReplicaState {
-            partition_index: follower.0,
-            condition: SLOW_FOLLOWER,
-            ..ReplicaState::default()
-        };
-        self.all().map(state).chain(slow_followers.iter().map(slow)).collect()
+        self.all().map(state).collect()
     }
 }
 

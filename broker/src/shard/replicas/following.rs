@@ -926,9 +926,11 @@ impl Replicas {
 }
 
 impl Partition {
-    /// Whether the follower throttle can delay the partition. A caught-up replica is never delayed.
+    /// Whether the follower throttle can delay the partition. A caught-up replica is never delayed,
+    /// and neither is one that its leader may have excluded as slow.
     fn is_throttled(&self) -> bool {
-        self.replica.as_ref().is_some_and(|replica| replica.throttled_sides.as_follower)
+        let replica = self.replica.as_ref();
+        replica.is_some_and(|replica| replica.throttled_sides.as_follower && !replica.was_in_sync)
             && self.is_below_high_watermark()
     }
 

@@ -54,10 +54,11 @@ pub(crate) enum Role {
     Waiting,
 }
 
-/// An `acks=all` append that is written locally and waits for the ISR.
+/// An append that is written locally and waits for the ISR.
 #[derive(Debug)]
 struct HeldAppend {
     ticket: Ticket,
+    acks: Acks,
     /// The high watermark at which it is acknowledged.
     end: i64,
     appended: Appended,
@@ -68,8 +69,8 @@ struct HeldAppend {
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) role: Role,
-    /// The `acks=all` appends that are not yet written locally, with end offsets, in log order.
-    queued: VecDeque<(Ticket, i64)>,
+    /// The appends that need the ISR and are not yet written locally, with end offsets, in log order.
+    queued: VecDeque<(Ticket, Acks, i64)>,
     /// The appends that wait for the ISR, in log order.
     held: VecDeque<HeldAppend>,
     /// The effective `min.insync.replicas`.
@@ -82,6 +83,8 @@ pub(crate) struct Replica {
     /// Whether this broker leads as the only member of the ISR, under the contract `auto`.
     pub(super) syncs_acks_all: bool,
     pub(super) throttled_sides: ThrottledSides,
+    /// Whether this replica has been in the ISR since its broker was last fenced, and can be excluded as slow.
+    pub(super) was_in_sync: bool,
     /// This is set while the balancer adds the replica.
     pub(super) backlog: Option<Box<Backlog>>,
     pub(super) catch_up: CatchUp,
@@ -106,6 +109,7 @@ impl Replica {
             incoming: None,
             syncs_acks_all: false,
             throttled_sides: ThrottledSides::default(),
+            was_in_sync: false,
             backlog: None,
             catch_up: CatchUp::default(),
             replication_ns: [0; 2],
@@ -176,18 +180,18 @@ impl Replica {
     }
 
     /// Registers an append that must wait for the ISR.
-    pub(crate) fn await_isr(&mut self, ticket: Ticket, end: i64) {
-        self.queued.push_back((ticket, end));
+    pub(crate) fn await_isr(&mut self, ticket: Ticket, acks: Acks, end: i64) {
+        self.queued.push_back((ticket, acks, end));
     }
 
     /// Handles a locally written append. Returns true if its response must wait for the ISR.
     pub(crate) fn hold(&mut self, now: Mono, ticket: Ticket, appended: Appended) -> bool {
-        let index = self.queued.iter().position(|(queued, _)| *queued == ticket);
-        let Some((_, end)) = index.and_then(|index| self.queued.remove(index)) else {
+        let index = self.queued.iter().position(|(queued, ..)| *queued == ticket);
+        let Some((_, acks, end)) = index.and_then(|index| self.queued.remove(index)) else {
             return false;
         };
 
-        let append = HeldAppend { ticket, end, appended, since: now };
+        let append = HeldAppend { ticket, acks, end, appended, since: now };
         if self.held.back().is_none_or(|last| last.end <= end) {
             self.held.push_back(append);
         } else {
@@ -196,6 +200,18 @@ impl Replica {
             self.held.insert(index, append);
         }
         true
+    }
+
+    /// Stops waiting for the ISR for the appends with `acks=1`, because the node has its lease again.
+    pub(super) fn release_unleased(&mut self, cx: &mut Context) {
+        self.queued.retain(|(_, acks, _)| *acks != Acks::Unleased);
+        for held in std::mem::take(&mut self.held) {
+            if held.acks == Acks::Unleased {
+                cx.respond(held.ticket, OwnerResponse::Appended(Ok(held.appended)));
+            } else {
+                self.held.push_back(held);
+            }
+        }
     }
 
     /// Fails all appends that wait for the ISR.
@@ -227,7 +243,7 @@ impl Replica {
 
     /// Handles a failed append, which may predate the election. The log now ends at `end`.
     pub(crate) fn on_append_failed(&mut self, ticket: Ticket, end: i64) {
-        self.queued.retain(|(queued, _)| *queued != ticket);
+        self.queued.retain(|(queued, ..)| *queued != ticket);
         self.epoch_start = self.epoch_start.min(end);
         if let Role::Leading(leading) = &mut self.role {
             leading.on_log_end_rewound(end);
@@ -292,6 +308,9 @@ impl Replicas {
         replica.min_isr = min_isr;
         self.reports.request_full_check();
         let was_throttled = replica.update_throttles(&image, &topic.name, metadata, own_id);
+        replica.was_in_sync = self.slow_followers.is_enabled()
+            && image.broker(own_id).is_some_and(|broker| !broker.fenced)
+            && (replica.was_in_sync || metadata.isr.contains(&own_id));
 
         if metadata.leader == own_id {
             if let Role::Leading(leading) = &mut replica.role
@@ -300,7 +319,7 @@ impl Replicas {
                 // Only the ISR or the settings have changed.
                 let before = leading.isr().len();
                 leading.on_partition(metadata, now_ms);
-                leading.exclude(&self.slow_followers.slow, min_isr);
+                leading.exclude(&self.slow_followers.slow, min_isr, now_ms);
                 let after = leading.isr().len();
                 cx.counters.isr_shrinks.add(before.saturating_sub(after) as u64);
                 cx.counters.isr_expansions.add(after.saturating_sub(before) as u64);
@@ -317,7 +336,7 @@ impl Replicas {
                 replica.inherited.get_or_insert_default().record(cx.now.mono, &partition.log);
             }
             let mut leading = Leading::new(own_id, metadata, end, now_ms);
-            leading.exclude(&self.slow_followers.slow, min_isr);
+            leading.exclude(&self.slow_followers.slow, min_isr, now_ms);
             replica.lead(leading, end);
             cx.counters.leader_elections.add(1);
             cx.counters
@@ -407,6 +426,7 @@ impl Replicas {
                 leading.on_idle_fetches(committed, |follower| {
                     self.fetched_ms.get(&follower).map_or(0, |ms| *ms)
                 });
+                leading.pace_excluded(committed, lag);
                 let high_watermark =
                     leading.high_watermark(&cx.image, committed, replica.min_isr, lag);
                 if let Some(high_watermark) = high_watermark {
@@ -417,7 +437,7 @@ impl Replicas {
                 if !replica.is_listed && !leading.is_replicated_to(committed) {
                     replica.is_listed = true;
                     self.reports.add_lagging(id);
-                    leading.exclude(&self.slow_followers.slow, replica.min_isr);
+                    leading.exclude(&self.slow_followers.slow, replica.min_isr, lag.now_ms);
                     self.slow_followers.watch(cx, &mut self.deadlines);
                 }
                 if !self.losses.delays_isr_change(cx.now.mono, id) {

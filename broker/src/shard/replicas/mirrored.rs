@@ -7,7 +7,7 @@ use millrace_mirror::Mirror;
 use millrace_net::ErrorCode;
 use millrace_replication::controller::mirror::mirror_of;
 
-use crate::shard::context::{Appended, Context, OwnerRequest, OwnerResponse, PartitionId};
+use crate::shard::context::{Acks, Appended, Context, OwnerRequest, OwnerResponse, PartitionId};
 use crate::shard::replicas::leading::{Role, lag_check};
 use crate::shard::replicas::{LogNotice, Partition, Replicas, refuse};
 
@@ -68,7 +68,7 @@ impl Replicas {
             self.events.push_back(LogNotice::CreditUsedUp.into());
         }
         if let Some(replica) = &mut partition.replica {
-            replica.await_isr(ticket, partition.log.log_end_offset().0);
+            replica.await_isr(ticket, Acks::All, partition.log.log_end_offset().0);
         }
         true
     }

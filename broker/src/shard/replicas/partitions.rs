@@ -789,7 +789,10 @@ impl Replicas {
         let rejections = &mut self.partitions.rejections;
         // `None` means that the response follows later.
         let response = match request {
-            OwnerRequest::Append { batch, acks, client } => {
+            OwnerRequest::Append { batch, mut acks, client } => {
+                if acks == Acks::Leader && partition.replica.is_some() {
+                    acks = self.lease.admit(cx);
+                }
                 let response = partition.append(cx.now, &batch, acks, ticket, rejections);
                 if response.is_none() && acks == Acks::All && client.is_some() {
                     self.schedule_write(cx, key.slot, batch.bytes.len());
@@ -798,7 +801,13 @@ impl Replicas {
                 }
                 response
             }
-            OwnerRequest::Merge(request) => return self.merge(cx, id, ticket, &request),
+            OwnerRequest::Merge(request) => {
+                // The merged batch may wait for the ISR, while this part of it does not.
+                if request.acks == Acks::Leader && partition.replica.is_some() {
+                    self.lease.admit(cx);
+                }
+                return self.merge(cx, id, ticket, &request);
+            }
             OwnerRequest::AppendInTransaction { batch, verified } => {
                 let header = &batch.header;
                 let producer = Producer { id: header.producer_id.0, epoch: header.producer_epoch };

@@ -2,7 +2,8 @@
 //!
 //! Topics list the throttled replicas in `leader.replication.throttled.replicas` and
 //! `follower.replication.throttled.replicas`, and brokers set the rates. An in-sync replica is
-//! never delayed, but its traffic counts. A rate applies to the whole process, so the shards share
+//! never delayed, but its traffic counts. Neither is one that has left the ISR as slow.
+//! A rate applies to the whole process, so the shards share
 //! one meter, which only throttled replication accesses. Source: KIP-73.
 //!
 //! A replica that the balancer adds throttles itself by a meter of its own, without these settings.
@@ -225,11 +226,8 @@ impl Replica {
 
     /// Whether a follower must wait while the leader throttle is exceeded.
     pub(super) fn throttles(&self, follower: BrokerId) -> bool {
-        let is_in_sync = match &self.role {
-            Role::Leading(leading) => leading.is_in_sync(follower),
-            Role::Following { .. } | Role::Waiting => false,
-        };
-        self.throttled_sides.as_leader && !is_in_sync
+        self.throttled_sides.as_leader
+            && !matches!(&self.role, Role::Leading(leading) if !leading.may_throttle(follower))
     }
 }
 

@@ -1,32 +1,14 @@
-//! Runs the detector against two followers, each of which has a given delay at a given time.
+//! Runs the detector and an exclusion against two followers with given delays or rates.
 
 use super::*;
-use crate::image::Partition;
+use crate::image::{Image, Partition};
 use crate::isr::FollowerFetch;
 
 const DELAY_MS_MIN: u64 = 250;
+const LAG_MS_MAX: u64 = 30_000;
 
-/// What happens at one moment. The leader writes one record in each ms.
-#[derive(Clone, Copy, Default)]
-struct Moment {
-    /// The delays of followers 2 and 3.
-    delays_ms: [u64; 2],
-    own_delay_ms: u64,
-    bytes: u64,
-}
-
-/// Returns the first time within a minute at which a follower is late, and that follower.
-fn first_late(moment_at: impl Fn(u64) -> Moment) -> Option<(u64, i32)> {
-    first_late_among(&[1, 2, 3], &[], moment_at)
-}
-
-/// Like [`first_late`], with this ISR and these followers that are already slow.
-fn first_late_among(
-    isr: &[i32],
-    slow: &[BrokerId],
-    moment_at: impl Fn(u64) -> Moment,
-) -> Option<(u64, i32)> {
-    let partition = Partition {
+fn partition(isr: &[i32]) -> Partition {
+    Partition {
         index: 0,
         replicas: [1, 2, 3].map(BrokerId).to_vec(),
         directories: Vec::new(),
@@ -39,24 +21,37 @@ fn first_late_among(
         leader_recovery_state: 0,
         leader_epoch: 0,
         partition_epoch: 0,
-    };
-    let mut leading = Leading::new(BrokerId(1), &partition, 0, 1);
-    let mut detector = Detector::default();
+    }
+}
 
-    (1..=1_200).map(|tick| tick * TICK_MS).find_map(|now_ms| {
-        let moment = moment_at(now_ms);
-        let end = i64::try_from(now_ms).unwrap();
-        for (id, delay_ms) in (2..).zip(moment.delays_ms) {
-            let offset = i64::try_from(now_ms.saturating_sub(delay_ms)).unwrap();
-            let fetch =
-                FollowerFetch { broker: BrokerId(id), broker_epoch: 1, offset, log_start: 0 };
-            leading.on_fetch(fetch, end, now_ms);
+fn fetch(leading: &mut Leading, id: i32, offset: i64, end: i64, now_ms: u64) {
+    let fetch = FollowerFetch { broker: BrokerId(id), broker_epoch: 1, offset, log_start: 0 };
+    leading.on_fetch(fetch, end, now_ms);
+}
+
+/// Returns the reports of one minute with their times. The leader writes one record in each ms, and
+/// `delays_ms` returns the delays of followers 2 and 3 at a time.
+fn reports(isr: &[i32], delays_ms: impl Fn(u64) -> [u64; 2]) -> Vec<(u64, Late)> {
+    let mut leading = Leading::new(BrokerId(1), &partition(isr), 0, 1);
+    let mut detector = Detector::new(DELAY_MS_MIN);
+
+    let mut reports = Vec::new();
+    for now_ms in (1..=1_200).map(|tick| tick * TICK_MS) {
+        let end = now_ms.cast_signed();
+        for (id, delay_ms) in (2..).zip(delays_ms(now_ms)) {
+            fetch(&mut leading, id, now_ms.saturating_sub(delay_ms).cast_signed(), end, now_ms);
         }
 
-        detector.begin_tick(now_ms, moment.own_delay_ms, moment.bytes);
-        detector.observe(&mut leading, end, DELAY_MS_MIN);
-        detector.end_tick(slow, DELAY_MS_MIN).first().map(|late| (now_ms, late.follower.0))
-    })
+        let mut late = Vec::new();
+        detector.observe(&mut leading, end, &[], &mut late);
+        reports.extend(late.into_iter().map(|late| (now_ms, late)));
+    }
+    reports
+}
+
+/// Returns the first time at which a follower is late, and that follower.
+fn first_late(delays_ms: impl Fn(u64) -> [u64; 2]) -> Option<(u64, i32)> {
+    reports(&[1, 2, 3], delays_ms).first().map(|(now_ms, late)| (*now_ms, late.follower.0))
 }
 
 /// Returns the delay of a follower that stops for `length_ms` at `from_ms`.
@@ -64,96 +59,107 @@ fn stop(now_ms: u64, from_ms: u64, length_ms: u64) -> u64 {
     if (from_ms..from_ms + length_ms).contains(&now_ms) { now_ms - from_ms } else { 0 }
 }
 
-fn delays(delays_ms: [u64; 2]) -> Moment {
-    Moment { delays_ms, ..Moment::default() }
+#[test]
+fn follower_that_stops_is_late_after_the_minimum_delay() {
+    assert_eq!(first_late(|now| [0, stop(now, 10_000, 600)]), Some((10_300, 3)));
+    assert_eq!(first_late(|now| [0, stop(now, 10_000, 250)]), None);
 }
 
 #[test]
-fn follower_that_stops_is_late_after_the_minimum_delay() {
-    assert_eq!(first_late(|now| delays([0, stop(now, 10_000, 600)])), Some((10_300, 3)));
-    assert_eq!(first_late(|now| delays([0, stop(now, 10_000, 250)])), None);
+fn one_long_pause_is_one_delay() {
+    let reports = reports(&[1, 2, 3], |now| [0, stop(now, 10_000, 8_000)]);
+    let ends: Vec<_> = reports.iter().filter(|(_, late)| late.has_ended).collect();
+    assert!(matches!(ends[..], [(18_000, _)]), "{ends:?}");
 }
 
 #[test]
 fn follower_that_has_always_stuttered_is_late_once_its_usual_delay_is_known() {
-    assert_eq!(first_late(|now| delays([stop(now % 2_000, 0, 600), 0])), Some((4_300, 2)));
-}
-
-#[test]
-fn follower_that_has_just_started_is_not_late() {
-    assert_eq!(first_late(|now| delays([0, stop(now, 1_000, 900)])), None);
+    assert_eq!(first_late(|now| [stop(now % 2_000, 0, 600), 0]), Some((2_300, 2)));
 }
 
 #[test]
 fn distant_follower_is_late_only_far_above_its_own_delay() {
-    assert_eq!(first_late(|now| delays([0, 80 + stop(now, 10_000, 450)])), None);
-    assert_eq!(first_late(|_| delays([0, 700])), None);
-    assert!(first_late(|now| delays([0, 80 + stop(now, 10_000, 1_000)])).is_some());
+    assert_eq!(first_late(|now| [0, 120 + stop(now, 10_000, 300)]), None);
+    assert_eq!(first_late(|_| [0, 700]), None);
+    assert!(first_late(|now| [0, 120 + stop(now, 10_000, 1_000)]).is_some());
 }
 
 #[test]
 fn followers_that_are_slow_together_are_not_late() {
-    assert_eq!(first_late(|now| delays([stop(now, 10_000, 600), stop(now, 10_000, 1_200)])), None);
-    assert_eq!(first_late(|now| delays([stop(now, 8_000, 240), stop(now, 10_000, 500)])), None);
+    assert_eq!(first_late(|now| [stop(now, 10_000, 600), stop(now, 10_000, 1_200)]), None);
 }
 
 #[test]
-fn follower_on_a_host_that_delays_every_round_may_pause_for_longer() {
-    assert_eq!(first_late(|now| delays([20, 20 + stop(now, 10_000, 800)])), None);
-    assert!(first_late(|now| delays([20, 20 + stop(now, 10_000, 1_500)])).is_some());
+fn earlier_delays_and_a_steady_load_do_not_hide_a_pause() {
+    let shared = |now| stop(now, 5_000, 2_000);
+    let late = first_late(|now| [20 + shared(now), 20 + shared(now) + stop(now, 10_000, 600)]);
+    assert_eq!(late, Some((10_250, 3)));
 }
 
 #[test]
-fn busy_host_explains_no_series_of_pauses_of_one_follower() {
-    let every = |period_ms, now: u64| 20 + stop(now % period_ms, 1_000, 600);
+fn only_follower_in_the_isr_is_never_late() {
+    assert_eq!(reports(&[1, 3], |now| [0, stop(now, 10_000, 600)]), []);
+}
 
-    let (late_ms, follower) = first_late(|now| delays([20, every(4_000, now)])).unwrap();
-    assert_eq!((late_ms / 4_000, follower), (3, 3), "the fourth pause is one too many");
-    assert_eq!(first_late(|now| delays([20, every(12_000, now)])), None);
-    assert_eq!(first_late(|now| delays([every(4_000, now + 2_000), every(4_000, now)])), None);
+/// What a minute of writes with an excluded follower has shown.
+#[derive(Debug, Default)]
+struct Paced {
+    /// The longest time for which the high watermark has not moved.
+    wait_ms: u64,
+    /// The most committed records that the follower has lacked in the second half.
+    lacking: i64,
+}
+
+/// Runs a producer that writes ten records in each ms while it has at most `window` unacknowledged ones.
+/// Follower 3 fetches up to 5,000 records in a round, and `rate` returns its records per ms at a time.
+fn paced(window: i64, rate: impl Fn(u64) -> i64) -> Paced {
+    let mut leading = Leading::new(BrokerId(1), &partition(&[1, 2]), 0, 1);
+    assert!(leading.exclude(&[BrokerId(3)], 2, 1));
+
+    let image = Image::empty();
+    let (mut end, mut committed, mut moved_ms) = (0, 0, 1);
+    let (mut reached, mut received, mut requested) = (0, 0, 0);
+    let mut paced = Paced::default();
+    for now_ms in 2..60_000 {
+        end = (end + 10).min(committed + window);
+        fetch(&mut leading, 2, end, end, now_ms);
+        received = (received + rate(now_ms)).min(requested);
+        if received == requested && rate(now_ms) > 0 {
+            reached = received;
+            requested = end.min(reached + 5_000);
+            fetch(&mut leading, 3, reached, end, now_ms);
+        }
+
+        let lag = LagCheck { now_ms, lag_ms_max: LAG_MS_MAX };
+        leading.pace_excluded(end, lag);
+        let high_watermark = leading.high_watermark(&image, end, 2, lag).unwrap();
+        if high_watermark > committed {
+            committed = high_watermark;
+            moved_ms = now_ms;
+        }
+        paced.wait_ms = paced.wait_ms.max(now_ms - moved_ms);
+        if now_ms > 30_000 {
+            paced.lacking = paced.lacking.max(committed - reached);
+        }
+    }
+    paced
 }
 
 #[test]
-fn leader_that_was_paused_blames_no_follower() {
-    let moment = |now| Moment {
-        own_delay_ms: if now == 10_000 { 600 } else { 0 },
-        ..delays([0, stop(now, 10_000, 1_200)])
-    };
-    assert_eq!(first_late(moment), None);
+fn follower_that_stutters_or_stops_delays_no_producer() {
+    assert_eq!(paced(100, |now| if now % 2_000 < 600 { 0 } else { 100 }).wait_ms, 0);
+    assert_eq!(paced(100, |now| if now < 5_000 { 100 } else { 0 }).wait_ms, 0);
 }
 
 #[test]
-fn slow_follower_must_stay_well_below_its_limit() {
-    // The leader's own delay raises the limit to 600 ms.
-    let is_late = |slow: &[BrokerId], length_ms| {
-        let moment =
-            |now| Moment { own_delay_ms: 200, ..delays([0, stop(now, 10_000, length_ms)]) };
-        first_late_among(&[1, 2, 3], slow, moment).is_some()
-    };
-
-    assert!(!is_late(&[], 500));
-    assert!(is_late(&[BrokerId(3)], 500));
-    assert!(!is_late(&[BrokerId(3)], 300));
+fn follower_that_stays_too_slow_lacks_only_what_it_copies_in_a_few_seconds() {
+    for rate in [1, 2, 5, 9] {
+        let paced = paced(100, |now| if now < 5_000 { 100 } else { rate });
+        assert!(paced.lacking <= 3_000 * rate && paced.wait_ms <= 3_000, "{rate}: {paced:?}");
+    }
 }
 
 #[test]
-fn delay_that_all_followers_share_keeps_none_slow() {
-    let moment = |now| delays([stop(now, 10_000, 600); 2]);
-    assert_eq!(first_late_among(&[1, 2, 3], &[BrokerId(3)], moment), None);
-}
-
-#[test]
-fn follower_has_time_to_copy_a_burst() {
-    let moment = |now| Moment {
-        bytes: if now == 10_000 { 10_000_000 } else { 0 },
-        ..delays([0, stop(now, 10_000, 1_200)])
-    };
-    assert_eq!(first_late(moment), None);
-}
-
-#[test]
-fn only_follower_in_the_isr_stays_slow_but_does_not_become_slow() {
-    let moment = |now| delays([0, stop(now, 10_000, 600)]);
-    assert_eq!(first_late_among(&[1, 3], &[BrokerId(3)], moment), Some((10_300, 3)));
-    assert_eq!(first_late_among(&[1, 3], &[], moment), None);
+fn follower_that_producers_without_a_window_outrun_stops_delaying_consumers() {
+    assert!(paced(i64::MAX / 2, |_| 1).lacking > 500_000);
 }

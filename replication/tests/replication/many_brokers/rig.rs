@@ -129,6 +129,7 @@ impl Cluster {
             applied_offset: self.state.image().offset(),
             want_fence: false,
             want_shut_down: false,
+            lease: LeaseState::Unused,
             offline_log_dirs: Vec::new(),
             cordoned_log_dirs: None,
         }

@@ -39,6 +39,22 @@ fn slow_node_delays_no_other_and_a_healthy_one_keeps_its_work() {
 }
 
 #[test]
+fn detection_of_slow_nodes_prolongs_no_outage_by_more_than_a_few_seconds() {
+    for seed in 0..slow_nodes::comparison::SEEDS_PER_ROUND {
+        let violation = slow_nodes::comparison::play(seed, None).violation;
+        assert_eq!(violation, None, "millrace-sim --compare --seeds 1 --start {seed}");
+    }
+}
+
+#[test]
+fn planned_change_of_leader_loses_no_acknowledged_record() {
+    for seed in 0..slow_nodes::handovers::SEEDS_PER_ROUND {
+        let violation = slow_nodes::handovers::play(seed, None).violation;
+        assert_eq!(violation, None, "millrace-sim --handovers --seeds 1 --start {seed}");
+    }
+}
+
+#[test]
 fn stuttering_node_delays_writes_if_the_detection_is_off_or_the_lag_limit_is_explicit() {
     for setting in [("millrace.slow.follower.ms", "0"), ("replica.lag.time.max.ms", "30000")] {
         let violation = slow_nodes::play_with(0, &[setting], None).violation;
@@ -61,6 +77,6 @@ fn stuttering_node_is_removed_on_a_slow_host() {
 #[test]
 fn frozen_node_keeps_an_explicit_session() {
     let violation =
-        slow_nodes::play_with(3, &[("broker.session.timeout.ms", "9000")], None).violation;
-    assert!(violation.is_some_and(|text| text.contains("is not fenced after 5 s")));
+        slow_nodes::play_with(3, &[("broker.session.timeout.ms", "20000")], None).violation;
+    assert!(violation.is_some_and(|text| text.contains("is not fenced after")));
 }

@@ -23,10 +23,11 @@ use millrace_net::messages::unregister_controller::{
 };
 use millrace_replication::BrokerId;
 use millrace_replication::controller::{
-    self, HealthReport, HeartbeatRequest, Refusal, RefusalKind, RegistrationRequest,
+    self, HealthReport, HeartbeatRequest, LeaseState, Refusal, RefusalKind, RegistrationRequest,
     unregister_controller,
 };
 use millrace_replication::image::{Endpoint, FeatureRange};
+use millrace_replication::isr::slow::SlowFollower;
 use millrace_replication::record::RegisterControllerRecord;
 use millrace_replication::report::{Condition, EPOCHS_MAX, LogSummary, ReplicaReport};
 use tracing::warn;
@@ -35,7 +36,7 @@ use crate::logging::target;
 use crate::shard::api::Handler;
 use crate::shard::api::handlers::admin::{Outcome, failure};
 use crate::shard::context::{AdminResponse, BrokerRequest, Control, Observations};
-use crate::shard::metadata::{MetadataMessage, slow_follower_in};
+use crate::shard::metadata::MetadataMessage;
 use crate::shard::network::ReplyTo;
 
 /// The broker epoch in the response to a failed registration.
@@ -139,16 +140,21 @@ impl Handler<'_> {
             applied_offset: body.current_metadata_offset,
             want_fence: body.want_fence,
             want_shut_down: body.want_shut_down,
+            lease: LeaseState::from_id(body.lease_state),
             offline_log_dirs: body.offline_log_dirs,
             cordoned_log_dirs: body.cordoned_log_dirs,
         };
         let reports = body.replica_states.iter().filter_map(report).collect();
         let unreachable = body.unreachable_brokers.into_iter().map(BrokerId).collect();
         let full_dirs = body.nearly_full_log_dirs.into_iter().collect();
-        let health = HealthReport { is_sick: body.is_sick, unreachable, full_dirs };
-        let slow_followers = body.replica_states.iter().filter_map(slow_follower_in).collect();
+        let slow_followers = body
+            .slow_followers
+            .iter()
+            .map(|slow| SlowFollower { id: BrokerId(slow.broker_id), delays: slow.delays })
+            .collect();
+        let health = HealthReport { is_sick: body.is_sick, unreachable, slow_followers, full_dirs };
 
-        let observations = Observations { reports, health, slow_followers };
+        let observations = Observations { reports, health };
         let query = BrokerRequest::Heartbeat(heartbeat, observations, (self.cx.id, to.client));
         self.request_for_broker(to, query, |handler, to, result| {
             let (error_code, _) = result.outcome();
@@ -158,6 +164,7 @@ impl Handler<'_> {
                 response.is_fenced = outcome.is_fenced;
                 response.should_shut_down = outcome.should_shut_down;
                 response.is_unreachable = outcome.is_unreachable;
+                response.is_lease_revoked = outcome.is_lease_revoked;
             }
             handler.reply(to, &response);
         });

@@ -232,7 +232,9 @@ impl Handler<'_> {
     #[inline]
     fn start_produce_timeout(&mut self, key: Key, waiting: &mut Waiting) {
         waiting.deadline = None;
-        if self.cx.has_peers && waiting.acks == -1 {
+        if self.cx.has_peers
+            && (waiting.acks == -1 || !self.cx.health.holds_lease(self.cx.now.mono))
+        {
             // A negative timeout counts as 0.
             let deadline = self.cx.now.mono.plus_ms(u64::try_from(waiting.timeout_ms).unwrap_or(0));
             waiting.deadline = Some(deadline);

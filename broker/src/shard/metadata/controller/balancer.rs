@@ -8,7 +8,7 @@ use millrace_balance::balancer::{
     Action, Balancer, Change, Mode, Outcome, Round, SETTLING_ROUNDS, Settings, Status, Waiting,
 };
 use millrace_io::{Now, Work};
-use millrace_replication::controller::ClusterState;
+use millrace_replication::controller::{ClusterState, Leases};
 use millrace_replication::placement::DRAINED_NODES;
 use millrace_replication::{BrokerId, Image, Record};
 use tracing::{debug, info, warn};
@@ -116,8 +116,14 @@ impl Controller {
 }
 
 impl BalancerHost {
-    /// Returns the records of the last round's actions, as far as they still apply.
-    pub(super) fn take_records(&mut self, state: &ClusterState) -> Option<Vec<Record>> {
+    /// Returns the records of the last round's actions, as far as they still apply. They stay pending
+    /// until the leaders that they replace have released their leases.
+    pub(super) fn take_records(
+        &mut self,
+        state: &ClusterState,
+        leases: &mut Leases,
+        now_ms: u64,
+    ) -> Option<Vec<Record>> {
         let PendingActions { actions, image, counters } = self.pending.take()?;
         // The whole plan is dropped if the brokers or the balancer's instructions have changed
         // since.
@@ -133,12 +139,21 @@ impl BalancerHost {
         }
 
         let mut records = Vec::new();
-        for action in actions {
+        let mut applied = Vec::new();
+        for action in &actions {
             let of_action = action.records(state);
             if !of_action.is_empty() {
-                report_action(&action, &counters);
+                applied.push(action);
             }
             records.extend(of_action);
+        }
+        if !leases.admit(state, &records, now_ms) {
+            self.pending = Some(PendingActions { actions, image, counters });
+            return None;
+        }
+
+        for action in applied {
+            report_action(action, &counters);
         }
         Some(records)
     }

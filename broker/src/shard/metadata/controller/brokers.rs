@@ -11,9 +11,10 @@ use std::sync::Arc;
 use millrace_io::Now;
 use millrace_replication::controller::{
     self, BrokerRegistrationRequest, ClusterState, HealthReport, HeartbeatRequest, Heartbeats,
-    Refusal, RegistrationRequest, ReplicaRules, supported_features,
+    LeaseState, Refusal, RegistrationRequest, ReplicaRules, Trouble, Verdict, supported_features,
 };
 use millrace_replication::defaults::{self, MinIsr};
+use millrace_replication::record::NoOpRecord;
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
 use millrace_wire::Uuid;
 use tracing::warn;
@@ -24,7 +25,7 @@ use crate::setup::Setup;
 use crate::shard::context::{
     AdminResponse, BrokerRequest, ConnectionId, Observations, PartitionId,
 };
-use crate::shard::metadata::controller::slow_brokers::SlowBrokers;
+use crate::shard::metadata::controller::verdicts::Verdicts;
 use crate::shard::metadata::controller::{
     Change, Controller, ControllerAction, Ops, Planned, Requester, items,
 };
@@ -38,7 +39,7 @@ pub(super) struct Brokers {
     session_ms: u64,
     /// When the controller last ran its periodic checks.
     checked_ms: u64,
-    slow: SlowBrokers,
+    verdicts: Verdicts,
     connections: HeartbeatConnections,
     /// When the preferred leader check is next due. `unclean_ms` is the same for unclean elections.
     balance_ms: u64,
@@ -82,7 +83,7 @@ impl HeartbeatConnections {
 
 /// The interval between the periodic checks, ms.
 const TICK_MS: u64 = 500;
-/// The same interval during this broker's controlled shutdown, and while another may be silent.
+/// The same interval during this broker's controlled shutdown.
 const URGENT_TICK_MS: u64 = 50;
 /// The shortest interval, which applies when a session is about to expire.
 const TICK_MS_MIN: u64 = 10;
@@ -108,7 +109,7 @@ impl Brokers {
             heartbeats,
             session_ms,
             checked_ms: ms(now),
-            slow: SlowBrokers::new(setup),
+            verdicts: Verdicts::new(setup),
             connections: HeartbeatConnections::default(),
             balance_ms: ms(now) + balance_wait_ms(&view),
             unclean_ms: ms(now) + unclean_wait_ms(&view),
@@ -127,6 +128,9 @@ impl Brokers {
         first_offset: i64,
         records: &[Record],
     ) -> ImageDelta {
+        let last_offset = first_offset + records.len() as i64 - 1;
+        self.heartbeats.leases.on_change(&self.state, records, last_offset);
+
         // The records were derived from this state, so replaying them cannot fail.
         let delta = self.state.replay(first_offset, records).unwrap_or_else(|error| {
             panic!("the controller cannot replay a record that it made: {error}")
@@ -244,6 +248,7 @@ impl Controller {
             applied_offset: image.offset(),
             want_fence: false,
             want_shut_down,
+            lease: brokers.heartbeats.leases.state_of(&brokers.state, own_id),
             offline_log_dirs: Vec::new(),
             cordoned_log_dirs: None,
         };
@@ -264,28 +269,51 @@ impl Controller {
 
     /// Takes the health report of this node's broker, which sends no heartbeats. Returns whether the
     /// other brokers cannot reach it.
-    pub(crate) fn on_own_health(
-        &mut self,
-        now: Now,
-        ops: &mut Ops,
-        report: HealthReport,
-        slow_followers: Vec<BrokerId>,
-    ) -> bool {
+    pub(crate) fn on_own_health(&mut self, now: Now, ops: &mut Ops, report: HealthReport) -> bool {
         let own_id = self.own_id();
         let (Some(brokers), Some(own)) = (&mut self.brokers, self.image.broker(own_id)) else {
             return false;
         };
         brokers.state.set_health(own_id, own.epoch, report);
-        brokers.state.set_slow_followers(own_id, own.epoch, slow_followers);
         let is_unreachable = brokers.state.is_unreachable(own_id);
 
-        // If another change is in flight, the next report repeats this.
-        let records = controller::plan_handover(&brokers.state, own_id);
+        // It is never fenced, because only a heartbeat would unfence it. If another change is in flight,
+        // the next report repeats this.
+        let is_sick = brokers.state.is_sick(own_id);
+        let verdict = if is_sick { Verdict::MoveLeaderships(Trouble::Sick) } else { Verdict::Keep };
+        let records = controller::plan_verdict(&brokers.state, own_id, verdict);
         if !records.is_empty() && matches!(self.change, Change::None) {
             self.explain(&records, Cause::Sick(own_id));
             self.append(now, ops, Requester::Controller, records.into());
         }
         is_unreachable
+    }
+
+    /// Takes the state of the lease of this node's broker. Returns whether it is granted.
+    pub(crate) fn on_own_lease(&mut self, now: Now, reported: LeaseState) -> bool {
+        let own_id = self.own_id();
+        let Some(brokers) = &mut self.brokers else { return true };
+        let is_applying = matches!(self.change, Change::Applying { .. });
+        let applied_offset = self.image.offset() - i64::from(is_applying);
+        brokers.heartbeats.leases.renew(&brokers.state, own_id, reported, applied_offset, ms(now))
+    }
+
+    /// Returns whether a change that can wait may be appended. Otherwise this revokes the leases in its way.
+    pub(super) fn admit(&mut self, now: Now, records: &[Record]) -> bool {
+        let Some(brokers) = &mut self.brokers else { return true };
+        brokers.heartbeats.leases.admit(&brokers.state, records, ms(now))
+    }
+
+    /// Appends an empty change after a revocation, because a broker that uses its lease then sends a heartbeat.
+    pub(super) fn announce_revocation(&mut self, now: Now, ops: &mut Ops) {
+        if matches!(self.change, Change::None)
+            && self
+                .brokers
+                .as_mut()
+                .is_some_and(|brokers| brokers.heartbeats.leases.take_new_revocation())
+        {
+            self.append(now, ops, Requester::Controller, vec![Record::NoOp(NoOpRecord {})].into());
+        }
     }
 
     /// Starts this broker's controlled shutdown. Returns false if no other broker could take over.
@@ -317,12 +345,12 @@ impl Controller {
             // A controlled shutdown takes one step per call.
             brokers.leave_is_due = brokers.is_leaving;
         }
+        self.unpark();
         // Processing the queue also starts the controller's own changes that are due.
         self.process_queue(now, ops);
 
         let Some(brokers) = &self.brokers else { return TICK_MS };
-        let is_urgent = brokers.is_leaving || brokers.slow.has_suspects();
-        let tick_ms = if is_urgent { URGENT_TICK_MS } else { TICK_MS };
+        let tick_ms = if brokers.is_leaving { URGENT_TICK_MS } else { TICK_MS };
         let due_ms = brokers
             .heartbeats
             .next_deadline()
@@ -343,7 +371,7 @@ impl Controller {
             brokers.heartbeats.follow(&self.image, ms(now));
         }
         if ms(now).saturating_sub(checked_ms) > 2 * TICK_MS {
-            brokers.slow.on_resumed(ms(now));
+            brokers.verdicts.resumed_ms = ms(now);
         }
         if self.lead.is_none() {
             // This node's broker runs in the same process and sends no heartbeats.
@@ -356,7 +384,8 @@ impl Controller {
                 "fencing broker {stale} because its heartbeats have stopped"
             );
             (controller::fence_broker(&brokers.state, stale), Cause::Silent(stale))
-        } else if let Some(change) = brokers.slow.plan(&brokers.state, &brokers.heartbeats, ms(now))
+        } else if let Some(change) =
+            brokers.verdicts.plan(&brokers.state, &mut brokers.heartbeats, ms(now))
         {
             change
         } else if std::mem::take(&mut brokers.leave_is_due) {
@@ -418,7 +447,8 @@ impl Controller {
             }
         }
 
-        if let Some(records) = self.balancer.take_records(&brokers.state) {
+        let leases = &mut brokers.heartbeats.leases;
+        if let Some(records) = self.balancer.take_records(&brokers.state, leases, ms(now)) {
             return Some((records, Cause::Balancer));
         }
 
@@ -430,10 +460,11 @@ impl Controller {
         if brokers.balance_ms <= ms(now) {
             brokers.balance_ms = ms(now) + balance_wait_ms(&view);
             if view.flag(setting!("auto.leader.rebalance.enable")) {
-                return Some((
-                    controller::plan_leader_balance(&brokers.state),
-                    Cause::PreferredLeader,
-                ));
+                let records = controller::plan_leader_balance(&brokers.state);
+                if leases.admit(&brokers.state, &records, ms(now)) {
+                    return Some((records, Cause::PreferredLeader));
+                }
+                brokers.balance_ms = ms(now) + TICK_MS;
             }
         }
         // A controller that is no broker does not have the brokers' settings for these topics.
@@ -475,6 +506,11 @@ impl Controller {
             }
         }
 
+        if matches!(&request, BrokerRequest::Heartbeat(request, ..) if request.lease != LeaseState::Held)
+        {
+            self.unpark();
+        }
+
         self.begin_brokers(now);
         let offset = self.next_offset();
         let now_ms = ms(now);
@@ -496,9 +532,8 @@ impl Controller {
                 done(Vec::new())
             }
             BrokerRequest::Heartbeat(request, observations, connection) => {
-                let Observations { reports, health, slow_followers } = observations;
+                let Observations { reports, health } = observations;
                 record_health(state, &request, health);
-                state.set_slow_followers(request.broker, request.broker_epoch, slow_followers);
                 state.set_reports(request.broker, request.broker_epoch, reports);
                 let (outcome, records) =
                     controller::heartbeat(state, heartbeats, &request, offset, now_ms)?;

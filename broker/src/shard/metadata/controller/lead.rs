@@ -14,8 +14,7 @@ use millrace_wire::Uuid;
 use crate::setup::Setup;
 use crate::shard::context::{AdminRequest, AdminResponse};
 use crate::shard::metadata::controller::{
-    Change, Controller, ControllerAction, Entries, Ops, PendingResponse, QueuedRequest, Requester,
-    brokers, encode,
+    Change, Controller, ControllerAction, Entries, Ops, PendingResponse, Requester, brokers, encode,
 };
 
 /// A batch with this many records accepts no more changes. Kafka's voters accept at most 8 MiB.
@@ -92,10 +91,10 @@ impl Controller {
 
         // All records of a batch are encoded with the same `metadata.version`.
         while records.len() < BATCH_RECORDS_MAX
-            && !matches!(
-                self.queue.front(),
-                Some(QueuedRequest { request: AdminRequest::UpdateFeatures(..), .. })
-            )
+            && !self
+                .queue
+                .iter()
+                .any(|queued| matches!(queued.request, AdminRequest::UpdateFeatures(..)))
             && let Some((entries, response)) = self.decide_next(now)
         {
             self.apply_uncommitted(now, &entries.records);
@@ -225,6 +224,7 @@ impl Controller {
         {
             self.actions.extend(responses.into_iter().map(|response| redirect(response.ticket)));
         }
+        self.unpark();
         self.actions.extend(self.queue.drain(..).map(|request| redirect(request.ticket)));
         self.take_actions()
     }

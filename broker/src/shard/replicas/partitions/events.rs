@@ -304,6 +304,7 @@ impl Replicas {
             // Another broker became the leader during the append and may not have the batch.
             replica.fail_held_appends(cx);
         } else if ticket.item == Recipient::Merges.item()
+            && cx.health.holds_lease(cx.now.mono)
             && let Ok(appended) = result
         {
             self.merges.on_written(cx, ticket.request, appended);

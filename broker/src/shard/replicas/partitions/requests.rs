@@ -34,7 +34,7 @@ impl Partition {
         rejections: &mut Rejections,
     ) -> Option<OwnerResponse> {
         let commit = match acks {
-            Acks::Leader => Commit::Write,
+            Acks::Leader | Acks::Unleased => Commit::Write,
             Acks::All | Acks::AllAdmitted if self.syncs_acks_all() => Commit::Sync,
             Acks::All | Acks::AllAdmitted => Commit::Contract,
         };
@@ -42,14 +42,13 @@ impl Partition {
         let outcome =
             outcome.or_else(|error| self.inherited_duplicate(&batch.header, &error).ok_or(error));
 
-        // Only an `acks=all` append waits for the other replicas.
         let replica = if acks == Acks::Leader { None } else { self.replica.as_mut() };
         match outcome {
             Ok(AppendOutcome::Queued { last_offset, .. }) => {
                 *self.bytes_in.get_mut() += batch.bytes.len() as u64;
                 *self.batches_in.get_mut() += 1;
                 if let Some(replica) = replica {
-                    replica.await_isr(ticket, last_offset.next().0);
+                    replica.await_isr(ticket, acks, last_offset.next().0);
                 }
                 None
             }
@@ -64,7 +63,7 @@ impl Partition {
                     && end > self.log.high_watermark()
                 {
                     // The batch is a duplicate whose original has not reached the whole ISR yet.
-                    replica.await_isr(ticket, end.0);
+                    replica.await_isr(ticket, acks, end.0);
                     replica.hold(now.mono, ticket, appended);
                     return None;
                 }

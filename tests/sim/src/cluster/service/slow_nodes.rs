@@ -8,6 +8,8 @@
 //!
 //! Every acknowledged record is on every replica at the end.
 
+pub mod comparison;
+pub mod handovers;
 mod load;
 
 use millrace_net::messages::create_topics::CreatableTopic;
@@ -78,23 +80,9 @@ pub fn play_with(
     report: Option<&mut dyn FnMut(&str)>,
 ) -> Outcome {
     let situation = SITUATIONS[usize::try_from(seed % SEEDS_PER_ROUND).expect("it is an index")];
-    let control = if (seed / SEEDS_PER_ROUND).is_multiple_of(2) {
-        Control::Joined
-    } else {
-        Control::Configured
-    };
-    let terms = Parameters {
-        control,
-        contract: contract(seed, false),
-        has_moves: false,
-        ..Parameters::scripted(seed, 3, Scenario::Service)
-    };
-
-    let mut run = Run::of(Cluster::new(terms, report.is_some()));
-    for node in &mut run.cluster.nodes {
-        node.overrides.extend(settings.iter().map(|(name, value)| (*name, (*value).to_owned())));
-    }
-    let mut play = Play { run, load: Load::default(), expects_full_isrs: false, has_crash: false };
+    let is_joined = (seed / SEEDS_PER_ROUND).is_multiple_of(2);
+    let control = if is_joined { Control::Joined } else { Control::Configured };
+    let mut play = Play::new(seed, control, settings, report.is_some());
 
     let result = play.play(situation);
     play.run
@@ -106,10 +94,42 @@ struct Play {
     run: Run,
     load: Load,
     expects_full_isrs: bool,
-    has_crash: bool,
+    /// Whether the rules hold. A crash or a planned stop takes replicas away.
+    checks_isrs: bool,
 }
 
 impl Play {
+    fn new(
+        seed: u64,
+        control: Control,
+        settings: &[(&'static str, &str)],
+        is_traced: bool,
+    ) -> Self {
+        let terms = Parameters {
+            control,
+            contract: contract(seed, false),
+            has_moves: false,
+            ..Parameters::scripted(seed, 3, Scenario::Service)
+        };
+
+        let mut run = Run::of(Cluster::new(terms, is_traced));
+        for node in &mut run.cluster.nodes {
+            node.overrides
+                .extend(settings.iter().map(|(name, value)| (*name, (*value).to_owned())));
+        }
+        Self { run, load: Load::default(), expects_full_isrs: false, checks_isrs: true }
+    }
+
+    /// Forms the cluster, and runs `load` on a healthy topic for a while.
+    fn begin(&mut self, load: Load) -> Checked {
+        self.load = load;
+        self.checks_isrs = false;
+        self.run.begin()?;
+        self.run.create_replicated_topic(TOPIC, load::PARTITIONS)?;
+        self.run.cluster.await_health()?;
+        self.write_for(3 * SECOND)
+    }
+
     fn play(&mut self, situation: Situation) -> Checked {
         let victim = self.run.rng().index(3);
         let other = (victim + 1 + self.run.rng().index(2)) % 3;
@@ -146,10 +166,7 @@ impl Play {
         self.stutter(&[victim], trouble, 5)?;
 
         let wait_ns = self.load.longest_wait(self.run.cluster.now, |_| true);
-        self.require_speed(
-            wait_ns <= SETTLED_WAIT_NS,
-            format!("a write still waits {} ms", wait_ns / MS),
-        )
+        require(wait_ns <= SETTLED_WAIT_NS, format!("a write still waits {} ms", wait_ns / MS))
     }
 
     fn play_freeze(&mut self, victim: usize) -> Checked {
@@ -157,15 +174,13 @@ impl Play {
         let leaders: Vec<BrokerId> = self.partitions().map(|partition| partition.leader).collect();
         self.load.forget_waits();
 
-        self.stop(victim, Trouble::Process, 6 * SECOND);
-        self.write_for(3 * SECOND)?;
-        let leads = self.partitions().any(|partition| partition.leader == id_of(victim));
-        self.require_speed(!leads, "the frozen node still leads after 3 s".to_owned())?;
-
-        self.write_for(2 * SECOND)?;
+        // A new controller cannot know that its predecessor had no producers with `acks=1`.
+        let fenced_within_s = if is_controller { 13 } else { 5 };
+        self.stop(victim, Trouble::Process, (fenced_within_s + 1) * SECOND);
+        self.write_for(fenced_within_s * SECOND)?;
         let is_fenced =
             self.run.cluster.image().broker(id_of(victim)).is_some_and(|broker| broker.fenced);
-        require(is_fenced, "the frozen node is not fenced after 5 s".to_owned())?;
+        require(is_fenced, format!("the frozen node is not fenced after {fenced_within_s} s"))?;
 
         let now = self.run.cluster.now;
         let healthy = (0..leaders.len()).filter(|index| leaders[*index] != id_of(victim));
@@ -173,12 +188,10 @@ impl Play {
             healthy.map(|index| self.load.longest_wait(now, |other| other == index) / MS).collect();
         waits_ms.sort_unstable();
 
-        // An election of the quorum may need a second round. A leader whose rounds are slow allows a
-        // follower's first pause up to a second, and the simulator sometimes has one such leader.
-        let limits_ms = if is_controller { [3_000, 3_000] } else { [500, 1_100] };
-        let (shortest, longest) = (waits_ms.first(), waits_ms.last());
-        self.require_speed(
-            shortest <= Some(&limits_ms[0]) && longest <= Some(&limits_ms[1]),
+        // An election of the quorum may need a second round.
+        let limit_ms = if is_controller { 3_000 } else { 500 };
+        require(
+            waits_ms.last() <= Some(&limit_ms),
             format!("the healthy leaders' writes wait {waits_ms:?} ms"),
         )
     }
@@ -212,7 +225,7 @@ impl Play {
         let delay_ns = self.run.rng().between(200 * MS, 500 * MS);
         self.write_for(delay_ns)?;
 
-        self.has_crash = true;
+        self.checks_isrs = false;
         let until = self.run.cluster.now + 5 * SECOND;
         self.run.cluster.nodes[leader].kill(until);
         self.write_for(10 * SECOND)
@@ -284,7 +297,7 @@ impl Play {
         let end = self.run.cluster.now + span_ns;
         while self.run.cluster.now < end {
             self.load.step(&mut self.run.cluster)?;
-            if !self.has_crash {
+            if self.checks_isrs {
                 self.check_isrs()?;
             }
         }
@@ -304,12 +317,6 @@ impl Play {
             }
         }
         Ok(())
-    }
-
-    /// Requires a goal that a node gives up while it is short of CPU time, as in some seeds.
-    fn require_speed(&self, holds: bool, violation: String) -> Checked {
-        let terms = self.run.cluster.terms;
-        require(holds || terms.is_cpu_saturated(0, SECOND), violation)
     }
 
     fn partitions(&self) -> impl Iterator<Item = &Partition> {

@@ -1,4 +1,4 @@
-//! A steady load with one `acks=all` write in flight for each partition. It follows each new leader
+//! A steady load with one write in flight for each partition. It follows each new leader
 //! at once, and measures how long its writes wait.
 
 use std::collections::BTreeSet;
@@ -24,6 +24,8 @@ const PAUSE_NS: u64 = 20 * MS;
 struct Writer {
     topic: &'static str,
     partition: i32,
+    acks: i16,
+    value_bytes: usize,
     connection: Option<(usize, Link)>,
     is_in_flight: bool,
     /// When the current record was first sent, or is due.
@@ -39,6 +41,8 @@ impl Writer {
         Self {
             topic,
             partition,
+            acks: -1,
+            value_bytes: 4,
             connection: None,
             is_in_flight: false,
             since: 0,
@@ -75,13 +79,13 @@ impl Writer {
         let (_, link) =
             self.connection.get_or_insert_with(|| (node, Link::to(world, ListenerId(0))));
 
-        let records = Some(batch(self.offsets.len() as u64, b"line"));
+        let records = Some(batch(self.offsets.len() as u64, &vec![0; self.value_bytes]));
         let partition_data = vec![PartitionProduceData { index: self.partition, records }];
         let topic =
             TopicProduceData { name: self.topic.to_owned(), partition_data, ..Default::default() };
         let request = ProduceRequest {
             transactional_id: None,
-            acks: -1,
+            acks: self.acks,
             timeout_ms: 30_000,
             topic_data: vec![topic],
         };
@@ -121,6 +125,12 @@ impl Default for Load {
 }
 
 impl Load {
+    /// Returns a load with these `acks` and this size of a record.
+    pub(super) fn of(acks: i16, value_bytes: usize) -> Self {
+        let writer = |index| Writer { acks, value_bytes, ..Writer::new(TOPIC, index) };
+        Self { writers: (0..PARTITIONS).map(writer).collect() }
+    }
+
     /// Also writes to this topic, whose waits do not count.
     pub(super) fn add_background_topic(&mut self, topic: &'static str, partitions: i32) {
         self.writers.extend((0..partitions).map(|index| Writer::new(topic, index)));

@@ -1,0 +1,160 @@
+//! Keeps the lease under which this node acknowledges `acks=1` before its followers have the records.
+//!
+//! Each heartbeat response grants or revokes it (`millrace_replication::controller::Leases`). It expires before
+//! the controller could fence the node, so a node that was paused or is cut off has none. A node that uses it sends
+//! a heartbeat after each metadata change, which is how the controller reaches it.
+
+use millrace_io::Mono;
+use millrace_replication::controller::LeaseState;
+use tracing::{info, warn};
+
+use crate::logging::target;
+use crate::shard::metadata::registration::heartbeat_ms;
+use crate::shard::metadata::{MetadataMut, MetadataNotice};
+
+/// A heartbeat is overdue this long after its interval, in ms. The lease ends then.
+pub(super) const OVERDUE_MS: u64 = 1_000;
+/// The longest heartbeat interval while the lease is used. It limits what a node that is cut off can lose.
+const HEARTBEAT_MS_MAX: u64 = 500;
+/// The lease counts as used for this long after a shard has reported a use.
+const USED_MS: u64 = 300_000;
+/// A change waits at most this long for a follower. A stopped one is fenced sooner.
+const RELEASE_MS_MAX: u64 = 15_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Revocation {
+    since: Mono,
+    /// The number of shards that have not confirmed it.
+    shards_left: u16,
+}
+
+/// The lease as shard 0 knows it.
+#[derive(Debug, Default)]
+pub(super) struct Lease {
+    used_until: Mono,
+    /// This is set from a revocation until the next grant.
+    revocation: Option<Revocation>,
+    revocations: u64,
+    /// The state and the metadata offset in the last heartbeat, and the end of the lease that it can get.
+    sent: (LeaseState, i64),
+    requested_until: Mono,
+    /// When the log reports that the lease has expired, unless the controller responds before.
+    expires_at: Option<Mono>,
+    has_expired: bool,
+}
+
+impl Lease {
+    fn state(&self, now: Mono) -> LeaseState {
+        if self.used_until <= now {
+            LeaseState::Unused
+        } else if self.revocation.is_some_and(|revocation| revocation.shards_left == 0) {
+            LeaseState::Released
+        } else {
+            LeaseState::Held
+        }
+    }
+}
+
+impl MetadataMut<'_> {
+    /// Returns the interval between two regular heartbeats, in ms.
+    pub(super) fn heartbeat_interval_ms(&self) -> u64 {
+        match self.state.lease.state(self.cx.now.mono) {
+            LeaseState::Unused => heartbeat_ms(self.cx),
+            LeaseState::Held | LeaseState::Released => heartbeat_ms(self.cx).min(HEARTBEAT_MS_MAX),
+        }
+    }
+
+    /// Returns the state to report in a heartbeat that is sent now, after the metadata up to `applied`.
+    pub(super) fn request_lease(&mut self, applied: i64) -> LeaseState {
+        let now = self.cx.now.mono;
+        let interval_ms = self.heartbeat_interval_ms();
+        let lease = &mut self.state.lease;
+        if let Some(revocation) = &mut lease.revocation
+            && revocation.shards_left > 0
+            && revocation.since.plus_ms(RELEASE_MS_MAX) <= now
+        {
+            revocation.shards_left = 0;
+            warn!(
+                target: target::REPLICATION,
+                "a follower in the ISR has not copied the acknowledged records within {} s; a change of \
+                 leader no longer waits for it, and may lose records that were written with acks=1",
+                RELEASE_MS_MAX / 1_000
+            );
+        }
+
+        lease.sent = (lease.state(now), applied);
+        lease.requested_until = now.plus_ms(interval_ms + OVERDUE_MS);
+        lease.sent.0
+    }
+
+    /// Handles the controller's decision on the last request.
+    pub(super) fn on_lease_decided(&mut self, is_granted: bool) {
+        let lease = &mut self.state.lease;
+        lease.expires_at = Some(lease.requested_until);
+        if !is_granted {
+            return self.revoke_lease();
+        }
+
+        if std::mem::take(&mut lease.has_expired) {
+            info!(target: target::REPLICATION, event = "lease_renewed", "acks=1 no longer waits for the ISR");
+        }
+        let until = self.state.member.is_some().then_some(lease.requested_until);
+        if lease.revocation.take().is_some() || until.is_some() {
+            self.cx.send_all(|| MetadataNotice::LeaseGranted(until));
+        }
+    }
+
+    /// Makes `acks=1` wait for the ISR, because another broker may soon lead.
+    pub(super) fn revoke_lease(&mut self) {
+        let lease = &mut self.state.lease;
+        if lease.revocation.is_none() {
+            let shards_left = self.cx.setup.shards;
+            lease.revocation = Some(Revocation { since: self.cx.now.mono, shards_left });
+            lease.revocations += 1;
+            self.cx.send_all(|| MetadataNotice::LeaseRevoked(lease.revocations));
+        }
+    }
+
+    /// Logs once that a used lease has ended without the controller's request.
+    pub(super) fn log_lease_expiry(&mut self) {
+        let now = self.cx.now.mono;
+        let lease = &mut self.state.lease;
+        let is_due = lease.expires_at.is_some_and(|time| time <= now) && now < lease.used_until;
+        if is_due && !std::mem::replace(&mut lease.has_expired, true) {
+            warn!(
+                target: target::REPLICATION,
+                event = "lease_expired",
+                "this node has had no contact with the controller and may have been replaced as a \
+                 leader, so acks=1 waits for the ISR"
+            );
+        }
+    }
+
+    pub(crate) fn on_lease_used(&mut self) {
+        self.state.lease.used_until = self.cx.now.mono.plus_ms(USED_MS);
+        self.report_lease();
+    }
+
+    /// Counts a shard whose acknowledged records are on all members of their ISRs.
+    pub(crate) fn on_lease_released(&mut self, number: u64) {
+        let lease = &mut self.state.lease;
+        if number == lease.revocations
+            && let Some(revocation) = &mut lease.revocation
+        {
+            revocation.shards_left = revocation.shards_left.saturating_sub(1);
+            self.report_lease();
+        }
+    }
+
+    /// Reports a used lease at once if its state or the metadata has changed since the last heartbeat.
+    pub(super) fn report_lease(&mut self) {
+        let state = self.state.lease.state(self.cx.now.mono);
+        let applied = self.state.member.as_ref().map(|member| member.applied);
+        match applied {
+            _ if state == LeaseState::Unused => {}
+            Some(applied) if (state, applied) == self.state.lease.sent => {}
+            Some(_) => self.schedule_heartbeat(0),
+            None => self.watch_sessions(),
+        }
+    }
+}

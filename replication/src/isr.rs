@@ -45,8 +45,8 @@ struct Follower {
     is_idle: bool,
     /// Whether a reassignment adds this replica.
     is_being_added: bool,
-    /// Whether this process was excluded as slow, and has not returned to the ISR since.
-    was_excluded: bool,
+    /// Whether this process was in sync when it became slow, and has not returned to the ISR since.
+    is_excludable: bool,
     probe: slow::Probe,
 }
 
@@ -184,7 +184,7 @@ impl Leading {
 
             let mut follower = previous.get(id).copied().unwrap_or(new);
             follower.is_being_added = partition.adding_replicas.contains(id);
-            follower.was_excluded &= !self.isr.contains(id) || self.excluded() == Some(*id);
+            follower.is_excludable &= !self.isr.contains(id) || self.excluded() == Some(*id);
             self.followers.insert(*id, follower);
         }
 
@@ -213,8 +213,8 @@ impl Leading {
 
         // The high watermark must not wait for a new process because the previous one had caught up.
         if follower.broker_epoch != fetched.broker_epoch && !self.isr.contains(&fetched.broker) {
-            let was_excluded = follower.was_excluded && follower.end.is_none();
-            *follower = Follower { was_excluded, ..Follower::default() };
+            let is_excludable = follower.is_excludable && follower.end.is_none();
+            *follower = Follower { is_excludable, ..Follower::default() };
         }
 
         follower.is_idle = fetched.offset >= end;
@@ -306,7 +306,7 @@ impl Leading {
     /// it only for being slow.
     pub fn may_throttle(&self, id: BrokerId) -> bool {
         !self.isr.contains(&id)
-            && self.followers.get(&id).is_none_or(|follower| !follower.was_excluded)
+            && self.followers.get(&id).is_none_or(|follower| !follower.is_excludable)
     }
 
     /// Whether every follower that could be elected is known to have all records before `offset`.

@@ -195,10 +195,18 @@ impl Leading {
     /// Excludes the follower among `slow` from the ISR, if there is only one and the partition can
     /// spare it. Any other exclusion ends. Returns whether this has changed anything.
     pub fn exclude(&mut self, slow: &[BrokerId], min_isr: usize, now_ms: u64) -> bool {
-        let mut followers = slow.iter().filter(|id| self.followers.contains_key(id));
+        // A follower that copies a backlog joins the ISR first. A new leader cannot know that, and has
+        // probably just replaced the slow broker.
+        for id in slow {
+            let Some(follower) = self.followers.get_mut(id) else { continue };
+            follower.is_excludable |=
+                self.isr.contains(id) || follower.end.is_none() && !follower.is_being_added;
+        }
+
+        let mut followers = slow.iter().filter_map(|id| self.followers.get_key_value(id));
         let excluded = match (followers.next(), followers.next()) {
-            (Some(only), None) if self.can_spare(*only, min_isr) && self.is_recent(*only) => {
-                Some(*only)
+            (Some((id, only)), None) if only.is_excludable && self.can_spare(*id, min_isr) => {
+                Some(*id)
             }
             _ => None,
         };
@@ -207,8 +215,7 @@ impl Leading {
         }
 
         self.exclusion = excluded.and_then(|id| {
-            let follower = self.followers.get_mut(&id)?;
-            follower.was_excluded = true;
+            let follower = self.followers.get(&id)?;
             let offset = follower.end.unwrap_or(self.epoch_start);
             let round = Mark { offset, ms: now_ms.saturating_sub(follower.probe.waited_ms) };
             Some(Exclusion { follower: id, round, is_idle: false, target: round, limit: None })
@@ -255,15 +262,6 @@ impl Leading {
             }
             Some(_) | None => offset,
         }
-    }
-
-    /// Whether a follower has been in sync until now. One that copies a backlog joins the ISR first. A new
-    /// leader cannot know that, and has probably just replaced the slow broker.
-    fn is_recent(&self, id: BrokerId) -> bool {
-        let is_recent = |follower: &Follower| {
-            follower.was_excluded || follower.end.is_none() && !follower.is_being_added
-        };
-        self.isr.contains(&id) || self.followers.get(&id).is_some_and(is_recent)
     }
 
     pub(super) fn can_spare(&self, follower: BrokerId, min_isr: usize) -> bool {

@@ -561,6 +561,10 @@ mod tests {
         assert!(leading.on_fetch(fetched, end, now));
     }
 
+    const fn slow_follower(id: i32) -> slow::SlowFollower {
+        slow::SlowFollower { id: BrokerId(id), delays: 0 }
+    }
+
     fn ids(proposal: &Proposal) -> Vec<i32> {
         proposal.isr.iter().map(|(id, _)| id.0).collect()
     }
@@ -590,7 +594,7 @@ mod tests {
     fn excluded_follower_leaves_and_delays_nothing_although_it_fetches() {
         let image = image(&[]);
         let mut leading = replicated();
-        leading.exclude(&[BrokerId(3)], 2, 1);
+        leading.exclude(&[slow_follower(3)], 2, 1);
         assert_eq!(leading.propose(&image, 100, 100, at(2)).as_ref().map(ids), Some(vec![1, 2]));
 
         fetch(&mut leading, 2, 150, 150, 3);
@@ -606,7 +610,7 @@ mod tests {
     #[test]
     fn excluded_follower_returns_when_another_member_leaves() {
         let mut leading = replicated();
-        leading.exclude(&[BrokerId(3)], 2, 1);
+        leading.exclude(&[slow_follower(3)], 2, 1);
         leading.on_partition(&partition(&[1, 2], 1), 2);
         fetch(&mut leading, 3, 100, 100, 3);
 
@@ -619,7 +623,7 @@ mod tests {
     #[test]
     fn excluded_follower_never_leaves_together_with_a_lagging_one() {
         let mut leading = replicated();
-        leading.exclude(&[BrokerId(3)], 2, 1);
+        leading.exclude(&[slow_follower(3)], 2, 1);
         fetch(&mut leading, 3, 150, 150, 500);
 
         let proposal = leading.propose(&image(&[]), 150, 100, at(500));
@@ -639,7 +643,7 @@ mod tests {
         ];
         for (situation, partition, slow, min_isr, expected) in cases {
             let mut leading = Leading::new(ME, &partition, 100, 1);
-            let slow: Vec<BrokerId> = slow.iter().copied().map(BrokerId).collect();
+            let slow: Vec<_> = slow.iter().copied().map(slow_follower).collect();
             leading.exclude(&slow, min_isr, 1);
             assert_eq!(leading.excluded().is_some(), expected, "{situation}");
         }
@@ -648,7 +652,7 @@ mod tests {
     #[test]
     fn excluded_follower_is_not_throttled_until_it_has_returned_or_restarted() {
         let mut leading = replicated();
-        leading.exclude(&[BrokerId(3)], 2, 1);
+        leading.exclude(&[slow_follower(3)], 2, 1);
         leading.on_partition(&partition(&[1, 2], 1), 2);
         leading.exclude(&[], 2, 3);
         assert!(!leading.may_throttle(BrokerId(3)));
@@ -668,10 +672,10 @@ mod tests {
     fn replica_that_a_move_adds_stays_throttled_when_its_broker_is_slow() {
         let moving = Partition { adding_replicas: vec![BrokerId(3)], ..partition(&[1, 2], 0) };
         let mut leading = Leading::new(ME, &moving, 100, 1);
-        assert!(!leading.exclude(&[BrokerId(3)], 2, 1));
+        assert!(!leading.exclude(&[slow_follower(3)], 2, 1));
 
         fetch(&mut leading, 3, 10, 100, 2);
-        assert!(!leading.exclude(&[BrokerId(3)], 2, 2));
+        assert!(!leading.exclude(&[slow_follower(3)], 2, 2));
         assert!(leading.may_throttle(BrokerId(3)));
     }
 

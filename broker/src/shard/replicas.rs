@@ -130,7 +130,7 @@ pub(crate) enum ReplicaMessage {
     /// These followers hold back the high watermarks of the sender's partitions. Shard 0 receives this.
     Late(Vec<Late>),
     /// The node now counts these followers as slow.
-    Slow(Vec<BrokerId>),
+    Slow(Vec<SlowFollower>),
 }
 
 /// What the replicas of a shard report to the controller's client on shard 0.

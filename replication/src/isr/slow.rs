@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Follower, LagCheck, Leading};
+use super::{LagCheck, Leading};
 use crate::types::BrokerId;
 
 /// The interval between two observations, in ms.
@@ -21,7 +21,10 @@ const SAMPLES_MIN: u64 = 10;
 /// The usual delay is the average of about this many samples.
 const SAMPLES_MAX: u64 = 32;
 /// An excluded follower may lack what it copies in this time, in ms.
-const CATCH_UP_MS: i64 = 2_000;
+const CATCH_UP_MS: i64 = 1_000;
+/// It has no such limit after this many quick rounds in a row. A single one may only have missed the
+/// records of the other partitions on its link.
+const QUICK_ROUNDS: u8 = 8;
 /// A follower that is late this often in a row does not just suffer from a single pause.
 pub const LASTING_DELAYS: i8 = 3;
 
@@ -89,7 +92,7 @@ impl Detector {
         &mut self,
         leading: &mut Leading,
         end: i64,
-        slow: &[BrokerId],
+        slow: &[SlowFollower],
         late: &mut Vec<Late>,
     ) -> bool {
         let members = leading.followers.iter().filter(|(id, _)| leading.isr.contains(id));
@@ -119,7 +122,7 @@ impl Detector {
             let has_copied = has_ended && (delay_ms > 0 || has_all && end > offset);
             if delay_ms > limit_ms && usual.samples >= SAMPLES_MIN {
                 late.push(Late { follower: *id, delay_ms, usual_ms, has_ended });
-            } else if has_copied && !slow.contains(id) {
+            } else if has_copied && slow.iter().all(|slow| slow.id != *id) {
                 usual.record(delay_ms);
             }
 
@@ -165,6 +168,7 @@ pub(super) struct Exclusion {
     target: Mark,
     /// The highest offset that is committed without it, while it copies too slowly.
     limit: Option<i64>,
+    quick_rounds: u8,
 }
 
 impl Exclusion {
@@ -178,47 +182,56 @@ impl Exclusion {
         self.round = Mark { offset: reached, ms: now_ms };
 
         // A follower that is held at its limit has about one allowance in this round and the next together.
-        if backlog <= allowance / 4 {
-            self.limit = None;
-            return;
-        }
+        let is_quick = backlog <= allowance / 4;
+        self.quick_rounds = if is_quick { self.quick_rounds.saturating_add(1) } else { 0 };
 
         // The first slow round may only contain a pause, so the follower gets time for another. If it is far
         // behind, producers continue at half of its rate.
-        let granted = self.limit.unwrap_or(end.saturating_add(backlog / 4));
-        self.limit =
-            Some(reached.saturating_add(allowance).max(granted.saturating_add(copied / 2)));
+        let granted = self.limit.map_or(end.saturating_add(backlog / 4), |limit| limit.min(end));
+        let limit = reached.saturating_add(allowance).max(granted.saturating_add(copied / 2));
+        self.limit = (self.quick_rounds < QUICK_ROUNDS).then_some(limit);
     }
 }
 
 impl Leading {
     /// Excludes the follower among `slow` from the ISR, if there is only one and the partition can
     /// spare it. Any other exclusion ends. Returns whether this has changed anything.
-    pub fn exclude(&mut self, slow: &[BrokerId], min_isr: usize, now_ms: u64) -> bool {
+    pub fn exclude(&mut self, slow: &[SlowFollower], min_isr: usize, now_ms: u64) -> bool {
         // A follower that copies a backlog joins the ISR first. A new leader cannot know that, and has
         // probably just replaced the slow broker.
-        for id in slow {
+        for SlowFollower { id, .. } in slow {
             let Some(follower) = self.followers.get_mut(id) else { continue };
             follower.is_excludable |=
                 self.isr.contains(id) || follower.end.is_none() && !follower.is_being_added;
         }
 
-        let mut followers = slow.iter().filter_map(|id| self.followers.get_key_value(id));
+        let mut followers =
+            slow.iter().filter_map(|slow| Some((slow, self.followers.get(&slow.id)?)));
         let excluded = match (followers.next(), followers.next()) {
-            (Some((id, only)), None) if only.is_excludable && self.can_spare(*id, min_isr) => {
-                Some(*id)
+            (Some((slow, only)), None)
+                if only.is_excludable && self.can_spare(slow.id, min_isr) =>
+            {
+                Some((slow, only))
             }
             _ => None,
         };
-        if excluded == self.excluded() {
+        if excluded.map(|(slow, _)| slow.id) == self.excluded() {
             return false;
         }
 
-        self.exclusion = excluded.and_then(|id| {
-            let follower = self.followers.get(&id)?;
+        self.exclusion = excluded.map(|(slow, follower)| {
             let offset = follower.end.unwrap_or(self.epoch_start);
             let round = Mark { offset, ms: now_ms.saturating_sub(follower.probe.waited_ms) };
-            Some(Exclusion { follower: id, round, is_idle: false, target: round, limit: None })
+            // A follower with lasting delays has not stopped, and could fall far behind in its first round.
+            let limit = (slow.delays == LASTING_DELAYS).then_some(offset);
+            Exclusion {
+                follower: slow.id,
+                round,
+                is_idle: false,
+                target: round,
+                limit,
+                quick_rounds: 0,
+            }
         });
         true
     }

@@ -54,7 +54,7 @@ pub(super) struct SlowFollowers {
     /// The partitions in which a follower lacked records at the last tick.
     waiting: Vec<PartitionId>,
     /// The followers that the partitions exclude.
-    pub(super) slow: Vec<BrokerId>,
+    pub(super) slow: Vec<SlowFollower>,
     /// Only shard 0 has these, and the list that it has last published.
     offenders: BTreeMap<BrokerId, Offender>,
     published: Vec<SlowFollower>,
@@ -177,7 +177,7 @@ impl SlowFollowers {
         cx.counters.slow_followers.publish(Arc::new(statuses));
 
         if followers != self.published {
-            cx.send_all(|| ReplicaMessage::Slow(followers.iter().map(|slow| slow.id).collect()));
+            cx.send_all(|| ReplicaMessage::Slow(followers.clone()));
             cx.send(ShardId(0), ReplicaNotice::SlowFollowers(followers.clone()));
             self.published = followers;
         }
@@ -223,7 +223,7 @@ impl Replicas {
     }
 
     /// Applies a new set of slow followers to the partitions that are written or exclude one.
-    pub(super) fn on_slow_followers(&mut self, cx: &mut Context, slow: Vec<BrokerId>) {
+    pub(super) fn on_slow_followers(&mut self, cx: &mut Context, slow: Vec<SlowFollower>) {
         self.slow_followers.slow = slow;
         let now_ms = lag_check(cx).now_ms;
 

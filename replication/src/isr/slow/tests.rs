@@ -114,7 +114,7 @@ struct Paced {
 /// Follower 3 fetches up to 5,000 records in a round, and `rate` returns its records per ms at a time.
 fn paced(window: i64, rate: impl Fn(u64) -> i64) -> Paced {
     let mut leading = Leading::new(BrokerId(1), &partition(&[1, 2]), 0, 1);
-    assert!(leading.exclude(&[BrokerId(3)], 2, 1));
+    assert!(leading.exclude(&[SlowFollower { id: BrokerId(3), delays: 0 }], 2, 1));
 
     let image = Image::empty();
     let (mut end, mut committed, mut moved_ms) = (0, 0, 1);

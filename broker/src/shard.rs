@@ -467,7 +467,9 @@ impl Shard {
             ReplicaNotice::Late(follower) => self.metadata().suspect_voter(follower),
             ReplicaNotice::SlowFollowers(slow) => self.metadata().report_slow_followers(slow),
             ReplicaNotice::LeaseUsed => self.metadata().on_lease_used(),
-            ReplicaNotice::LeaseReleased(number) => self.metadata().on_lease_released(number),
+            ReplicaNotice::LeaseReleased(number, lagging) => {
+                self.metadata().on_lease_released(from, number, lagging)
+            }
             ReplicaNotice::FencingNeeded => self.metadata().request_fencing(),
         }
     }

@@ -291,6 +291,8 @@ pub(crate) fn describe(
     Ok(result.configs)
 }
 
+pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
+
 pub(crate) type TopicSettings = BTreeMap<String, Vec<DescribeConfigsResourceResult>>;
 
 /// Returns some or all settings of the topics in `metadata`. A topic that cannot be described has none.
@@ -313,6 +315,12 @@ pub(crate) fn of_topics(
         }
     }
     Ok(settings)
+}
+
+/// Whether these settings of a topic let retention and a trim delete records. That is assumed if they are unknown.
+pub(crate) fn allows_deletion(entries: &[DescribeConfigsResourceResult]) -> bool {
+    let policy = entries.iter().find(|entry| entry.name == CLEANUP_POLICY);
+    policy.and_then(|entry| entry.value.as_deref()).is_none_or(|policy| policy.contains("delete"))
 }
 
 pub(crate) fn min_isr(entries: &[DescribeConfigsResourceResult]) -> Option<usize> {

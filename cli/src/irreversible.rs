@@ -182,6 +182,10 @@ fn list_settings(
     list(cluster, "whether the change deletes any records", move |cluster| {
         // Without the current values, each of these changes causes a warning.
         let entries = config::describe(cluster, &resource, None).unwrap_or_default();
+        let keeps_all = !config::allows_deletion(&entries)
+            && changes.iter().all(|(name, _)| name != config::CLEANUP_POLICY);
+        changes.retain(|(name, _)| !(keeps_all && name.starts_with("retention.")));
+
         let lines = changes.iter().filter_map(|(name, value)| {
             let entry = entries.iter().find(|entry| entry.name == *name);
             let current = entry.and_then(|entry| entry.value.as_deref());

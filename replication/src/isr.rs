@@ -309,10 +309,10 @@ impl Leading {
             && self.followers.get(&id).is_none_or(|follower| !follower.is_excludable)
     }
 
-    /// Whether every follower that could be elected is known to have all records before `offset`.
-    pub fn has_isr_reached(&self, offset: i64) -> bool {
-        let mut members = self.maximal_isr().filter_map(|id| self.followers.get(&id));
-        members.all(|follower| follower.has_reached(offset))
+    /// Returns the followers that could be elected, and may lack records before `offset`.
+    pub fn members_behind(&self, offset: i64) -> impl Iterator<Item = BrokerId> + '_ {
+        let lacks_records = move |follower: &Follower| !follower.has_reached(offset);
+        self.maximal_isr().filter(move |id| self.followers.get(id).is_some_and(lacks_records))
     }
 
     /// Returns the committed ISR plus the replicas that a pending proposal adds.

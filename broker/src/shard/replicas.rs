@@ -144,8 +144,8 @@ pub(crate) enum ReplicaNotice {
     SlowFollowers(Vec<SlowFollower>),
     /// A producer has written to a replicated partition with `acks=1`.
     LeaseUsed,
-    /// The ISRs have all that the sender acknowledged before the revocation with this number.
-    LeaseReleased(u64),
+    /// Only these members of its ISRs lack what the sender acknowledged before the revocation with this number.
+    LeaseReleased(u64, Vec<BrokerId>),
     /// These replicas need a decision of the controller.
     Reports(Vec<ReplicaReport>),
     /// The sender has applied the latest image.

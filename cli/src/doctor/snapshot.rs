@@ -20,7 +20,7 @@ use super::probe::{Pending, Probe};
 use super::{failover, faults};
 use crate::brokers::status;
 use crate::cluster::is_same_node;
-use crate::config::{self, MIN_ISR, TopicSettings};
+use crate::config::{self, CLEANUP_POLICY, MIN_ISR, TopicSettings};
 use crate::error::CliError;
 use crate::group;
 use crate::group::overtaken::{self, Commit, LogStarts};
@@ -28,8 +28,6 @@ use crate::placement::plan::Move;
 use crate::placement::{moves, throttle, usage};
 use crate::selector::{Partitions, flatten, select};
 use crate::transaction::producers::{OpenTransaction, open_transactions};
-
-const CLEANUP_POLICY: &str = "cleanup.policy";
 
 pub(crate) type Outcome<T> = Result<T, CliError>;
 
@@ -129,7 +127,7 @@ impl ClusterState {
             let value = |name| entries.iter().find(|entry| entry.name == name)?.value.as_deref();
             !is_internal_topic(topic)
                 && value(mirror::NAME).is_none_or(str::is_empty)
-                && value(CLEANUP_POLICY).is_none_or(|policy| policy.contains("delete"))
+                && config::allows_deletion(entries)
         })
     }
 

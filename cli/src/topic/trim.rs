@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::TIMEOUT_MS;
 use crate::Common;
+use crate::config::{self, Resource};
 use crate::error::{CliError, Failures, check};
 use crate::offsets::{EARLIEST, LATEST, available_offsets, offsets};
 use crate::selector::{SELECTOR, Selector, group_by, indexes};
@@ -51,6 +52,16 @@ impl Trim {
         let mut cluster = self.common.connect()?;
         let name = &self.partitions.topic;
         let topic = self.partitions.resolve(&mut cluster)?;
+        // A user may be allowed to delete records, but not to describe the settings.
+        let settings =
+            config::describe(&mut cluster, &Resource::topic(name), None).unwrap_or_default();
+        if !config::allows_deletion(&settings) {
+            return Err(CliError::refused(format!(
+                "{name} is only compacted, so it cannot be trimmed"
+            ))
+            .hint("the topic's cleanup.policy must include delete"));
+        }
+
         let ends = high_watermarks(&mut cluster, &topic)?;
         let starts = Start::Beginning.resolve(&mut cluster, &topic, &ends)?;
         let mut targets = self.before.resolve(&mut cluster, &topic, &ends)?;

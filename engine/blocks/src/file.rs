@@ -76,8 +76,8 @@ impl StoredFile {
 
         let (target, _) = io.open_for_writing(path).await?;
         io.write_at(&target, position, encoded.into()).await?;
-        io.truncate(&target, end).await?;
-        io.sync(&target).await
+        // No fsync follows, because a repair may be running its own, and a lost write is repeated.
+        io.truncate(&target, end).await
     }
 
     /// Returns the original bytes of a block, or its placeholder if it is corrupt.

@@ -110,6 +110,7 @@ fn without_extensions(text: &str) -> String {
         "is_unreachable: false",
         "slow_followers: []",
         "lease_state: 0",
+        "lagging_followers: []",
         "is_lease_revoked: false",
     ] {
         text = text.replace(extension, "");

@@ -195,8 +195,9 @@ checks! {
         MIRROR_REMEDY;
     PartitionOffline "partition-offline" Error Cluster,
         "Partitions have no leader that clients can reach.",
-        "Bring back a broker that was in sync. Only if all of those are permanently lost, run \
-         `millrace partition elect TOPIC:P --unclean`, which loses records.";
+        "Bring back a broker that was in sync. If all of those are permanently lost and another replica \
+         is running, `millrace partition elect TOPIC:P --unclean` elects it and loses records. Without \
+         one, delete the topic and create it again.";
     UnderMinIsr "under-min-isr" Error Cluster,
         "Partitions have fewer in-sync replicas than min.insync.replicas, so they reject \
          acks=all.",
@@ -211,7 +212,8 @@ checks! {
         "Start the broker, or run `millrace partition cancel TOPIC:P`.";
     SingleReplica "single-replica" Warning Cluster,
         "Topics have only one replica, so the loss of one disk loses their records.",
-        "Run `millrace topic alter TOPIC --replication-factor N --execute`.";
+        "Unless `millrace partition moves` already lists them, run `millrace topic alter TOPIC \
+         --replication-factor N --execute`.";
     NoSpareReplica "no-spare-replica" Warning Cluster,
         "Topics need all their replicas for min.insync.replicas, so any restart stops acks=all.",
         "Raise the replication factor or lower min.insync.replicas with `millrace topic alter`.";

@@ -323,6 +323,14 @@ impl Quorum {
         Some(self.majority_contact(leading)?.plus_ms(self.config.fetch_timeout_ms * 3 / 2))
     }
 
+    /// Whether this node leads, but a majority has missed its last fetches. Another leader may then exist
+    /// before this one resigns.
+    pub fn is_lead_in_doubt(&self, now: Mono) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        let contact = self.majority_contact(leading);
+        contact.is_some_and(|time| time.plus_ms(self.config.fetch_timeout_ms / 2) <= now)
+    }
+
     /// Returns when a majority last followed this leader, or `None` if it is a majority by itself.
     fn majority_contact(&self, leading: &Leading) -> Option<Mono> {
         // This many other voters complete a majority. The leader counts only if it is a voter.

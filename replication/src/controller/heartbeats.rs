@@ -313,9 +313,9 @@ pub fn heartbeat(
     if is_planned {
         heartbeats.leases.revoke(state, broker.id, now_ms);
     }
-    let awaits_release = is_planned && request.lease == LeaseState::Held;
+    let awaits_release = is_planned && request.lease.is_at_risk(|_| true);
     let is_leased =
-        heartbeats.leases.renew(state, broker.id, request.lease, request.applied_offset, now_ms);
+        heartbeats.leases.renew(state, broker.id, &request.lease, request.applied_offset, now_ms);
 
     let response = |after: BrokerState| HeartbeatOutcome {
         is_caught_up,

@@ -5,7 +5,7 @@
 //! heartbeat response renews. Without one, `acks=1` waits for the ISR. A change that can wait goes as follows:
 //!
 //! ```text
-//! revoke the lease ─▶ the ISRs copy what was acknowledged ─▶ the broker releases it ─▶ change the leader
+//! revoke the lease ─▶ the broker releases it ─▶ the successor copies the rest  ─▶ change the leader
 //!                                          the broker applies the change ─▶ grant the lease again ◀─┘
 //! ```
 //!
@@ -24,31 +24,50 @@ use crate::types::BrokerId;
 const REVOCATION_MS: u64 = 2_000;
 
 /// What a broker reports about its lease. Apache Kafka and earlier versions report [`Self::Unused`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LeaseState {
     /// No producer has recently written to a replicated partition with `acks=1`.
     #[default]
-    Unused = 0,
-    /// The broker may have acknowledged records that a member of the ISR lacks.
-    Held = 1,
-    /// The broker has no such records, and acknowledges none until it is granted the lease again.
-    Released = 2,
+    Unused,
+    /// The broker may have acknowledged records that any member of an ISR lacks.
+    Held,
+    /// The broker acknowledges nothing early until it is granted the lease again. Only these members of its
+    /// ISRs may lack acknowledged records.
+    Released(Vec<BrokerId>),
 }
 
 impl LeaseState {
-    /// Returns the state with this id in a heartbeat. An unknown one counts as held.
-    pub const fn from_id(id: i8) -> Self {
+    /// Returns the state that a heartbeat reports. An unknown one counts as held.
+    pub fn from_wire(id: i8, lagging: Vec<i32>) -> Self {
         match id {
             0 => Self::Unused,
-            2 => Self::Released,
+            2 => Self::Released(lagging.into_iter().map(BrokerId).collect()),
             _ => Self::Held,
+        }
+    }
+
+    /// Returns the id and the lagging followers for a heartbeat.
+    pub fn to_wire(&self) -> (i8, Vec<i32>) {
+        match self {
+            Self::Unused => (0, Vec::new()),
+            Self::Held => (1, Vec::new()),
+            Self::Released(lagging) => (2, lagging.iter().map(|id| id.0).collect()),
+        }
+    }
+
+    /// Whether records could be lost if a follower that `may_lead` replaced the broker.
+    pub fn is_at_risk(&self, may_lead: impl Fn(BrokerId) -> bool) -> bool {
+        match self {
+            Self::Unused => false,
+            Self::Held => true,
+            Self::Released(lagging) => lagging.iter().copied().any(may_lead),
         }
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Lease {
-    is_held: bool,
+    state: LeaseState,
     revoked_until_ms: u64,
     /// The metadata offset up to which changes may have replaced the broker as a leader.
     deposed_offset: i64,
@@ -65,13 +84,13 @@ impl Leases {
     /// Returns a broker's lease. Until it reports, it may hold one from the previous controller.
     fn of(&mut self, state: &ClusterState, broker: BrokerId) -> &mut Lease {
         let deposed_offset = state.image().offset();
-        let unknown = Lease { is_held: true, revoked_until_ms: 0, deposed_offset };
+        let unknown = Lease { state: LeaseState::Held, revoked_until_ms: 0, deposed_offset };
         self.by_broker.entry(broker).or_insert(unknown)
     }
 
     /// Returns what a broker would report, for the one that sends no heartbeats.
     pub fn state_of(&mut self, state: &ClusterState, broker: BrokerId) -> LeaseState {
-        if self.of(state, broker).is_held { LeaseState::Held } else { LeaseState::Unused }
+        self.of(state, broker).state.clone()
     }
 
     /// Records the report of a broker that has applied the metadata up to `applied_offset`. Returns whether
@@ -80,17 +99,14 @@ impl Leases {
         &mut self,
         state: &ClusterState,
         broker: BrokerId,
-        reported: LeaseState,
+        reported: &LeaseState,
         applied_offset: i64,
         now_ms: u64,
     ) -> bool {
         let lease = self.of(state, broker);
         let is_granted = lease.revoked_until_ms <= now_ms && applied_offset >= lease.deposed_offset;
-        lease.is_held = match reported {
-            LeaseState::Unused => false,
-            LeaseState::Held => true,
-            LeaseState::Released => is_granted,
-        };
+        let is_used = *reported != LeaseState::Unused;
+        lease.state = if is_granted && is_used { LeaseState::Held } else { reported.clone() };
         is_granted
     }
 
@@ -99,14 +115,16 @@ impl Leases {
         self.of(state, broker).revoked_until_ms = now_ms + REVOCATION_MS;
     }
 
-    /// Returns whether `records` replace no leader that holds a lease. Otherwise this revokes the leases of
+    /// Returns whether `records` can lose no acknowledged record. Otherwise this revokes the leases of
     /// all leaders that they replace, and the caller must decide again later.
     pub fn admit(&mut self, state: &ClusterState, records: &[Record], now_ms: u64) -> bool {
-        if deposed(state, records).all(|broker| !self.of(state, broker).is_held) {
+        let is_safe =
+            |(broker, successor)| !self.of(state, broker).state.is_at_risk(|id| id == successor);
+        if deposed(state, records).all(is_safe) {
             return true;
         }
 
-        for broker in deposed(state, records) {
+        for (broker, _) in deposed(state, records) {
             self.has_new_revocation |= self.of(state, broker).revoked_until_ms <= now_ms;
             self.revoke(state, broker, now_ms);
         }
@@ -120,7 +138,7 @@ impl Leases {
 
     /// Records a change that is about to be replayed, and whose last record has `last_offset`.
     pub fn on_change(&mut self, state: &ClusterState, records: &[Record], last_offset: i64) {
-        for broker in deposed(state, records) {
+        for (broker, _) in deposed(state, records) {
             let lease = self.of(state, broker);
             lease.revoked_until_ms = 0;
             lease.deposed_offset = last_offset;
@@ -128,13 +146,13 @@ impl Leases {
     }
 }
 
-/// Returns the leader of each partition that `records` give another leader.
-fn deposed(state: &ClusterState, records: &[Record]) -> impl Iterator<Item = BrokerId> {
+/// Returns the old and the new leader of each partition whose leader `records` replace.
+fn deposed(state: &ClusterState, records: &[Record]) -> impl Iterator<Item = (BrokerId, BrokerId)> {
     records.iter().filter_map(|record| {
         let Record::PartitionChange(change) = record else { return None };
         let (_, partition) =
             state.partition(PartitionId::new(change.topic_id, change.partition_id))?;
         let leader = partition.leader;
-        (leader != BrokerId::NONE && deposes(change, leader)).then_some(leader)
+        (leader != BrokerId::NONE && deposes(change, leader)).then_some((leader, change.leader))
     })
 }

@@ -43,7 +43,11 @@ impl MetadataMut<'_> {
             return;
         }
 
+        let quorum_log = self.state.quorum_log();
+        let is_in_doubt =
+            quorum_log.is_some_and(|log| log.quorum().is_lead_in_doubt(self.cx.now.mono));
         if let Some(controller) = &mut self.state.controller {
+            controller.is_in_doubt = is_in_doubt;
             controller.set_own_full_dirs(self.cx.full_dirs());
             controller.request(self.cx.now, &mut self.cx.ops, ticket, request, charge);
             self.execute_actions();

@@ -189,6 +189,8 @@ pub(crate) struct Controller {
     brokers: Option<Box<Brokers>>,
     /// The nearly full log directories of this node's broker, which may send no heartbeats.
     own_full_dirs: FullDirs,
+    /// Whether another controller may have been elected, so that this one must grant no lease.
+    pub(crate) is_in_doubt: bool,
     balancer: BalancerHost,
     queue: VecDeque<QueuedRequest>,
     /// The requests that wait until a leader has released its lease.
@@ -227,6 +229,7 @@ impl Controller {
             lead: None,
             brokers: None,
             own_full_dirs: FullDirs::new(),
+            is_in_doubt: false,
             balancer: BalancerHost::default(),
             queue: VecDeque::new(),
             parked: Vec::new(),

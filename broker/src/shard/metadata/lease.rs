@@ -4,7 +4,10 @@
 //! the controller could fence the node, so a node that was paused or is cut off has none. A node that uses it sends
 //! a heartbeat after each metadata change, which is how the controller reaches it.
 
-use millrace_io::Mono;
+use std::collections::BTreeMap;
+
+use millrace_io::{Mono, ShardId};
+use millrace_replication::BrokerId;
 use millrace_replication::controller::LeaseState;
 use tracing::{info, warn};
 
@@ -18,14 +21,17 @@ pub(super) const OVERDUE_MS: u64 = 1_000;
 const HEARTBEAT_MS_MAX: u64 = 500;
 /// The lease counts as used for this long after a shard has reported a use.
 const USED_MS: u64 = 300_000;
-/// A change waits at most this long for a follower. A stopped one is fenced sooner.
-const RELEASE_MS_MAX: u64 = 15_000;
+/// A change waits for a follower for at most this many times `replica.lag.time.max.ms`. That follower has left
+/// the ISR by then, unless the change itself holds up the request that removes it.
+const RELEASE_LAGS_MAX: u64 = 2;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Revocation {
     since: Mono,
-    /// The number of shards that have not confirmed it.
-    shards_left: u16,
+    /// The followers that lack acknowledged records, for each shard that has confirmed it.
+    lagging: BTreeMap<ShardId, Vec<BrokerId>>,
+    /// Whether the changes have stopped waiting.
+    has_timed_out: bool,
 }
 
 /// The lease as shard 0 knows it.
@@ -43,48 +49,51 @@ pub(super) struct Lease {
     has_expired: bool,
 }
 
-impl Lease {
-    fn state(&self, now: Mono) -> LeaseState {
-        if self.used_until <= now {
-            LeaseState::Unused
-        } else if self.revocation.is_some_and(|revocation| revocation.shards_left == 0) {
-            LeaseState::Released
-        } else {
-            LeaseState::Held
+impl MetadataMut<'_> {
+    fn lease_state(&self) -> LeaseState {
+        match &self.state.lease.revocation {
+            _ if !self.is_lease_used() => LeaseState::Unused,
+            Some(revocation) if revocation.has_timed_out => LeaseState::Released(Vec::new()),
+            Some(Revocation { lagging, .. })
+                if lagging.len() == usize::from(self.cx.setup.shards) =>
+            {
+                LeaseState::Released(lagging.values().flatten().copied().collect())
+            }
+            Some(_) | None => LeaseState::Held,
         }
     }
-}
 
-impl MetadataMut<'_> {
+    fn is_lease_used(&self) -> bool {
+        self.cx.now.mono < self.state.lease.used_until
+    }
+
     /// Returns the interval between two regular heartbeats, in ms.
     pub(super) fn heartbeat_interval_ms(&self) -> u64 {
-        match self.state.lease.state(self.cx.now.mono) {
-            LeaseState::Unused => heartbeat_ms(self.cx),
-            LeaseState::Held | LeaseState::Released => heartbeat_ms(self.cx).min(HEARTBEAT_MS_MAX),
-        }
+        let regular_ms = heartbeat_ms(self.cx);
+        if self.is_lease_used() { regular_ms.min(HEARTBEAT_MS_MAX) } else { regular_ms }
     }
 
     /// Returns the state to report in a heartbeat that is sent now, after the metadata up to `applied`.
     pub(super) fn request_lease(&mut self, applied: i64) -> LeaseState {
         let now = self.cx.now.mono;
-        let interval_ms = self.heartbeat_interval_ms();
-        let lease = &mut self.state.lease;
-        if let Some(revocation) = &mut lease.revocation
-            && revocation.shards_left > 0
-            && revocation.since.plus_ms(RELEASE_MS_MAX) <= now
+        let wait_ms_max = self.cx.setup.replicas.lag_ms_max.saturating_mul(RELEASE_LAGS_MAX);
+        let is_waiting = self.lease_state().is_at_risk(|_| true);
+        if let Some(revocation) = &mut self.state.lease.revocation
+            && is_waiting
+            && revocation.since.plus_ms(wait_ms_max) <= now
         {
-            revocation.shards_left = 0;
+            revocation.has_timed_out = true;
             warn!(
                 target: target::REPLICATION,
-                "a follower in the ISR has not copied the acknowledged records within {} s; a change of \
-                 leader no longer waits for it, and may lose records that were written with acks=1",
-                RELEASE_MS_MAX / 1_000
+                "a follower in the ISR has not copied the acknowledged records within {wait_ms_max} ms; a \
+                 change of leader no longer waits for it, and may lose records that were written with acks=1"
             );
         }
 
-        lease.sent = (lease.state(now), applied);
-        lease.requested_until = now.plus_ms(interval_ms + OVERDUE_MS);
-        lease.sent.0
+        let state = self.lease_state();
+        self.state.lease.sent = (state.clone(), applied);
+        self.state.lease.requested_until = now.plus_ms(self.heartbeat_interval_ms() + OVERDUE_MS);
+        state
     }
 
     /// Handles the controller's decision on the last request.
@@ -108,8 +117,9 @@ impl MetadataMut<'_> {
     pub(super) fn revoke_lease(&mut self) {
         let lease = &mut self.state.lease;
         if lease.revocation.is_none() {
-            let shards_left = self.cx.setup.shards;
-            lease.revocation = Some(Revocation { since: self.cx.now.mono, shards_left });
+            let since = self.cx.now.mono;
+            lease.revocation =
+                Some(Revocation { since, lagging: BTreeMap::new(), has_timed_out: false });
             lease.revocations += 1;
             self.cx.send_all(|| MetadataNotice::LeaseRevoked(lease.revocations));
         }
@@ -135,24 +145,30 @@ impl MetadataMut<'_> {
         self.report_lease();
     }
 
-    /// Counts a shard whose acknowledged records are on all members of their ISRs.
-    pub(crate) fn on_lease_released(&mut self, number: u64) {
+    /// Records which members of a shard's ISRs still lack acknowledged records.
+    pub(crate) fn on_lease_released(
+        &mut self,
+        shard: ShardId,
+        number: u64,
+        lagging: Vec<BrokerId>,
+    ) {
         let lease = &mut self.state.lease;
         if number == lease.revocations
             && let Some(revocation) = &mut lease.revocation
         {
-            revocation.shards_left = revocation.shards_left.saturating_sub(1);
+            revocation.lagging.insert(shard, lagging);
             self.report_lease();
         }
     }
 
     /// Reports a used lease at once if its state or the metadata has changed since the last heartbeat.
     pub(super) fn report_lease(&mut self) {
-        let state = self.state.lease.state(self.cx.now.mono);
+        let state = self.lease_state();
         let applied = self.state.member.as_ref().map(|member| member.applied);
         match applied {
             _ if state == LeaseState::Unused => {}
-            Some(applied) if (state, applied) == self.state.lease.sent => {}
+            Some(applied)
+                if state == self.state.lease.sent.0 && applied == self.state.lease.sent.1 => {}
             Some(_) => self.schedule_heartbeat(0),
             None => self.watch_sessions(),
         }

@@ -138,7 +138,7 @@ impl MetadataMut<'_> {
     fn renew_own_lease(&mut self) {
         let state = self.request_lease(self.cx.image.offset());
         if let Some(controller) = &mut self.state.controller {
-            let is_granted = controller.on_own_lease(self.cx.now, state);
+            let is_granted = controller.on_own_lease(self.cx.now, &state);
             self.on_lease_decided(is_granted);
         }
     }

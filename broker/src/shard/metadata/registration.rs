@@ -170,7 +170,7 @@ impl MetadataMut<'_> {
 
     fn send_heartbeat(&mut self) {
         let Some(applied) = self.state.member.as_ref().map(|member| member.applied) else { return };
-        let lease = self.request_lease(applied);
+        let (lease_state, lagging_followers) = self.request_lease(applied).to_wire();
         let Some(member) = &self.state.member else { return };
         let health = self.state.health.for_heartbeat();
         let slow_followers = health
@@ -191,7 +191,8 @@ impl MetadataMut<'_> {
             load_report: self.state.balancing.for_heartbeat(self.cx),
             replica_states: self.state.collected.for_heartbeat(),
             slow_followers: slow_followers.collect(),
-            lease_state: lease as i8,
+            lease_state,
+            lagging_followers,
             is_sick: health.is_sick,
             unreachable_brokers: health.unreachable.iter().map(|broker| broker.0).collect(),
             nearly_full_log_dirs: self.cx.full_dirs().into_iter().collect(),

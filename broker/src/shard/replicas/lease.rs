@@ -1,6 +1,7 @@
 //! Lets `acks=1` wait for the ISR while this node has no lease (`metadata/lease.rs`).
 
 use millrace_io::{Mono, ShardId};
+use millrace_replication::BrokerId;
 
 use crate::shard::context::{Acks, Context, PartitionId};
 use crate::shard::replicas::leading::Role;
@@ -18,10 +19,12 @@ pub(super) struct LeaseUse {
     notice_at: Mono,
     /// Whether some appends may wait for the lease.
     has_waiting: bool,
-    /// The number of the revocation that this shard has yet to confirm.
+    /// The number of the current revocation.
     revocation: Option<u64>,
     /// The log end offsets at that time, as far as a member of the ISR has not reached them.
     unreplicated: Vec<(PartitionId, i64)>,
+    /// Those members, as shard 0 last learned them.
+    reported: Option<Vec<BrokerId>>,
     check_at: Option<Mono>,
 }
 
@@ -65,6 +68,7 @@ impl Replicas {
     pub(crate) fn on_lease_revoked(&mut self, cx: &mut Context, revocation: u64) {
         cx.health.lease_until = Some(Mono(0));
         self.lease.revocation = Some(revocation);
+        self.lease.reported = None;
 
         if self.lease.notice_at > Mono(0) {
             let ends = self
@@ -76,26 +80,31 @@ impl Replicas {
         self.check_release(cx);
     }
 
-    /// Confirms the revocation to shard 0 once no acknowledged record can be lost in a clean election.
+    /// Reports to shard 0 which followers would lose acknowledged records if they were elected.
     fn check_release(&mut self, cx: &mut Context) {
         let lease = &mut self.lease;
         let Some(revocation) = lease.revocation else { return };
 
+        let mut lagging = Vec::new();
         lease.unreplicated.retain(|(id, end)| {
             let Some(partition) = self.partitions.get(*id) else { return false };
             // A failed write takes the end back.
             let end = partition.log.log_end_offset().0.min(*end);
             let role = partition.replica.as_ref().map(|replica| &replica.role);
-            matches!(role, Some(Role::Leading(leading)) if !leading.has_isr_reached(end))
-        });
+            let Some(Role::Leading(leading)) = role else { return false };
 
-        let check_at = if lease.unreplicated.is_empty() {
-            lease.revocation = None;
-            cx.send(ShardId(0), ReplicaNotice::LeaseReleased(revocation));
-            None
-        } else {
-            Some(cx.now.mono.plus_ms(RELEASE_CHECK_MS))
-        };
+            let count = lagging.len();
+            lagging.extend(leading.members_behind(end));
+            lagging.len() > count
+        });
+        lagging.sort_unstable();
+        lagging.dedup();
+
+        let check_at = (!lagging.is_empty()).then(|| cx.now.mono.plus_ms(RELEASE_CHECK_MS));
+        if lease.reported.as_ref() != Some(&lagging) {
+            lease.reported = Some(lagging.clone());
+            cx.send(ShardId(0), ReplicaNotice::LeaseReleased(revocation, lagging));
+        }
         self.deadlines.reset(&mut lease.check_at, check_at, Timer::Lease);
     }
 

@@ -129,13 +129,15 @@ fn leader_is_replaced_only_after_it_has_released_its_lease() {
     assert!(beat(&mut cluster, LeaseState::Held).is_lease_revoked);
     assert!(!is_admitted(&mut cluster));
 
-    assert!(beat(&mut cluster, LeaseState::Released).is_lease_revoked);
+    beat(&mut cluster, LeaseState::Released(ids(&[2])));
+    assert!(!is_admitted(&mut cluster), "the successor lacks records");
+    assert!(beat(&mut cluster, LeaseState::Released(ids(&[3]))).is_lease_revoked);
     assert!(is_admitted(&mut cluster));
 
     let offset = cluster.next_offset();
     cluster.heartbeats.leases.on_change(&cluster.state, &records, offset);
     assert!(
-        beat(&mut cluster, LeaseState::Released).is_lease_revoked,
+        beat(&mut cluster, LeaseState::Released(Vec::new())).is_lease_revoked,
         "it has not applied the change"
     );
 }
@@ -143,7 +145,8 @@ fn leader_is_replaced_only_after_it_has_released_its_lease() {
 #[test]
 fn controlled_shutdown_begins_after_the_release_of_the_lease() {
     let mut cluster = cluster();
-    for (lease, state) in [(LeaseState::Held, "1 | 1 2 3 | "), (LeaseState::Released, "2 | 2 3 | ")]
+    for (lease, state) in
+        [(LeaseState::Held, "1 | 1 2 3 | "), (LeaseState::Released(Vec::new()), "2 | 2 3 | ")]
     {
         let request =
             HeartbeatRequest { want_shut_down: true, lease, ..cluster.heartbeat_request(1) };

@@ -140,7 +140,7 @@ impl Handler<'_> {
             applied_offset: body.current_metadata_offset,
             want_fence: body.want_fence,
             want_shut_down: body.want_shut_down,
-            lease: LeaseState::from_id(body.lease_state),
+            lease: LeaseState::from_wire(body.lease_state, body.lagging_followers),
             offline_log_dirs: body.offline_log_dirs,
             cordoned_log_dirs: body.cordoned_log_dirs,
         };

@@ -290,7 +290,7 @@ impl Controller {
     }
 
     /// Takes the state of the lease of this node's broker. Returns whether it is granted.
-    pub(crate) fn on_own_lease(&mut self, now: Now, reported: LeaseState) -> bool {
+    pub(crate) fn on_own_lease(&mut self, now: Now, reported: &LeaseState) -> bool {
         let own_id = self.own_id();
         let Some(brokers) = &mut self.brokers else { return true };
         let is_applying = matches!(self.change, Change::Applying { .. });
@@ -535,8 +535,9 @@ impl Controller {
                 let Observations { reports, health } = observations;
                 record_health(state, &request, health);
                 state.set_reports(request.broker, request.broker_epoch, reports);
-                let (outcome, records) =
+                let (mut outcome, records) =
                     controller::heartbeat(state, heartbeats, &request, offset, now_ms)?;
+                outcome.is_lease_revoked |= self.is_in_doubt;
                 connections.insert(request.broker, request.broker_epoch, connection);
                 (records, AdminResponse::Heartbeat(outcome))
             }

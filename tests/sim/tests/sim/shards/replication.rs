@@ -110,7 +110,9 @@ fn a_followers_frozen_disk_delays_no_partition_on_its_other_disk() {
     for mut cluster in
         [MeasuredCluster::start(NODES, |turn| turn()), MeasuredCluster::start_large(NODES)]
     {
-        create_on_first_node(&mut cluster, PARTITIONS);
+        // With a third replica, the follower would leave the ISRs as slow.
+        cluster.create_assigned_topic(TOPIC, (0..PARTITIONS).map(|_| vec![0, 1]));
+        write(&mut cluster, PARTITIONS, b"line");
         let dirs = cluster.call_node(1, &DescribeLogDirsRequest { topics: None }, 4).results;
         let [healthy, frozen] = [0, 1].map(|dir| &dirs[dir].topics[0].partitions);
         cluster.freeze_disk(1, &dirs[1].log_dir, 3_000);

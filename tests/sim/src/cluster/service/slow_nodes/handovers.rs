@@ -36,15 +36,21 @@ enum Change {
     ShortPause,
     /// A write arrives while the leader is paused for longer than its session.
     LongPause,
+    /// The preferred replica cannot reach the leader, and stays in the ISR for a long time.
+    UnreachableSuccessor,
+    /// A write arrives after the leader has lost contact with all nodes. It may be the controller.
+    CutOff,
 }
 
-const CHANGES: [Change; 6] = [
+const CHANGES: [Change; 8] = [
     Change::Election,
     Change::Reassignment,
     Change::CleanStop,
     Change::Stutter,
     Change::ShortPause,
     Change::LongPause,
+    Change::UnreachableSuccessor,
+    Change::CutOff,
 ];
 const CONTROLS: [Control; 3] = [Control::Joined, Control::Configured, Control::First];
 
@@ -83,6 +89,11 @@ impl Play {
                 self.write_for(10 * SECOND)?;
             }
             Change::LongPause => self.write_to_replaced_leader(victim)?,
+            Change::UnreachableSuccessor => self.elect_unreachable_follower(controller, victim)?,
+            Change::CutOff => {
+                let has_quorum = self.run.cluster.quorum_leader().is_some();
+                self.write_to_isolated_leader(if has_quorum { controller } else { victim })?;
+            }
         }
 
         let has_elections = self.elections() > elections;
@@ -142,9 +153,7 @@ impl Play {
     }
 
     fn write_to_replaced_leader(&mut self, victim: usize) -> Checked {
-        let leads =
-            |index: &i32| leader_index(self.run.cluster.image(), TOPIC, *index) == Some(victim);
-        let index = (0..super::load::PARTITIONS).find(leads).ok_or("the node leads nothing")?;
+        let index = self.partition_led_by(victim)?;
 
         // What is in flight when a leader stops is lost, as in a crash.
         self.run.pause(500)?;
@@ -153,7 +162,48 @@ impl Play {
         // The network is slower than the client, so the node reads the write before the metadata.
         let until = self.run.cluster.now + 1_500 * MS;
         self.run.cluster.isolate(victim, until);
+        self.require_refusal(victim, index)
+    }
 
+    fn write_to_isolated_leader(&mut self, victim: usize) -> Checked {
+        let index = self.partition_led_by(victim)?;
+        self.run.pause(500)?;
+        let until = self.run.cluster.now + 15 * SECOND;
+        self.run.cluster.isolate(victim, until);
+        self.run.pause(1_600)?;
+        self.require_refusal(victim, index)
+    }
+
+    /// Requests an election that must wait for 20 s, until the successor reaches the leader again.
+    fn elect_unreachable_follower(&mut self, controller: usize, leader: usize) -> Checked {
+        let successor = 3 - controller - leader;
+        self.reassign(&[leader])?;
+        self.reassign(&[successor, leader])?;
+
+        let until = self.run.cluster.now + 20 * SECOND;
+        self.run.cluster.network.partition(leader, successor, until);
+        self.run.cluster.network.partition(successor, leader, until);
+        self.write_for(SECOND)?;
+        let request = ElectLeadersRequest {
+            topic_partitions: None,
+            timeout_ms: 60_000,
+            ..Default::default()
+        };
+        let mut link = Link::to(&mut self.run.cluster.nodes[controller].world, ListenerId(0));
+        link.send(&mut self.run.cluster.nodes[controller].world, &request, 2);
+        self.run.cluster.load_sockets.insert(Socket { node: controller, client: link.client() });
+
+        self.write_for(25 * SECOND)?;
+        self.reassign(&[0, 1, 2])
+    }
+
+    fn partition_led_by(&self, node: usize) -> Checked<i32> {
+        let leads =
+            |index: &i32| leader_index(self.run.cluster.image(), TOPIC, *index) == Some(node);
+        Ok((0..super::load::PARTITIONS).find(leads).ok_or("the node leads nothing")?)
+    }
+
+    fn require_refusal(&mut self, victim: usize, index: i32) -> Checked {
         let request =
             ProduceRequest { acks: 1, ..produce_request(TOPIC, index, batch(0, b"late")) };
         let response =

@@ -14,7 +14,7 @@ RUN deploy/compile.sh "$(uname -m)" millrace && deploy/context.sh "$(uname -m)" 
 FROM scratch
 ARG TARGETARCH
 COPY --from=build image/$TARGETARCH/ /
-# Group 0 owns the empty directory /data and has access, for platforms that assign an arbitrary user.
+# Group 0 owns the empty data directories and has access, for platforms that assign an arbitrary user.
 COPY --from=build --chown=10001:0 --chmod=775 volume/ /
 USER 10001
 VOLUME /data

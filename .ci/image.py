@@ -31,9 +31,10 @@ def copy(words):
                 to.parent.mkdir(parents=True, exist_ok=True)
                 (shutil.copytree if path.is_dir() else shutil.copy)(path, to)
                 owner, _, group = options.get("--chown", "0:0").partition(":")
-                os.chown(to, int(owner), int(group))
-                if "--chmod" in options:
-                    to.chmod(int(options["--chmod"], 8))
+                for copied in [to, *to.rglob("*")]:
+                    os.chown(copied, int(owner), int(group))
+                    if "--chmod" in options:
+                        copied.chmod(int(options["--chmod"], 8))
 
 
 for line in Path("deploy/Containerfile").read_text().splitlines():

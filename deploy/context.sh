@@ -8,7 +8,10 @@ cd "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/.."
 [ $# = 2 ] || die "usage: deploy/context.sh MACHINE DIRECTORY"
 root=$2/image/${architectures[$1]}
 
-mkdir -p "$root/etc/ssl/certs" "$2/volume/data"
+# Compose files for Apache Kafka's image use its directories. The broker's user gets those below volume/, and a new
+# volume inherits the owner of its mount point.
+mkdir -p "$root"/{etc/ssl/certs,etc/kafka/secrets,mnt/shared/config} "$2"/volume/{data,opt/kafka,var/lib/kafka/data}
+install -d -m 1777 "$root/tmp"
 install_stripped "$1" millrace "$root/bin"
 install -D -m 644 deploy/container.properties "$root/etc/millrace/server.properties"
 # The broker recognizes the image, and a mounted configuration, by this copy.

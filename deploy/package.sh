@@ -36,7 +36,7 @@ common_files() {
 tarball() {
     local name=millrace-$version-linux-$machine
     common_files "$work/$name" /usr/local
-    install -D -m 644 -t "$work/$name/etc/millrace" deploy/server.properties
+    install -D -m 640 -t "$work/$name/etc/millrace" deploy/server.properties
     sed -i 's|/usr/|/usr/local/|' "$work/$name/etc/millrace/server.properties"
     install -m 644 -t "$work/$name/share/doc/millrace" LICENSE
 
@@ -52,7 +52,7 @@ debian_package() {
     common_files "$root/usr" /usr
     mv "$root/usr/share/zsh/site-functions" "$root/usr/share/zsh/vendor-completions"
     gzip -9n "$root"/usr/share/man/man1/*
-    install -D -m 644 -t "$root/etc/millrace" deploy/server.properties
+    install -D -m 640 -t "$root/etc/millrace" deploy/server.properties
 
     install -m 644 deploy/debian/copyright "$doc/copyright"
     printf 'millrace (%s) unstable; urgency=medium\n\n  * Release %s.\n\n -- %s  %s\n' "$version" "$version" \

@@ -1,5 +1,7 @@
 //! SASL logins: who is admitted, what is served before a login, and how a session ends.
 
+mod revocation;
+
 use std::io::{Read, Write};
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
@@ -248,7 +250,8 @@ fn secrets_never_appear_in_the_log() {
 
     let jaas =
         |user: &str, rest: &str| format!("{MODULE} required user_{user}=\"hunter2-{user}\"{rest}");
-    admin.set_configs(Resource::Broker("1"), &[(JAAS, Some(&jaas("new", ";")))]);
+    let users = jaas("new", " user_admin=hunter2;");
+    admin.set_configs(Resource::Broker("1"), &[(JAAS, Some(&users))]);
     for broken in [jaas("a", ""), jaas("b", "hunter2\";"), format!("hunter2 {}", jaas("c", ";"))] {
         let refused = admin.alter_configs(Resource::Broker("1"), &[(JAAS, Some(&broken))]);
         assert_ne!(refused.error_code, 0, "{broken}");

@@ -25,6 +25,7 @@ mod quotas;
 mod receive_window;
 mod receiving;
 mod reply;
+mod revocation;
 mod scheduler;
 pub(crate) mod screening;
 mod shard_addresses;

@@ -6,8 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::{Refusal, RefusalKind};
+use crate::Principal;
 use crate::image::Image;
-use crate::record::{Record, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
+use crate::record::{
+    Record, RemoveDelegationTokenRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord,
+};
 
 /// The valid range of the SCRAM iteration count.
 pub const SCRAM_ITERATIONS: RangeInclusive<i32> = 4096..=16_384;
@@ -20,7 +23,8 @@ pub type UserResponses = Vec<(String, Result<(), Refusal>)>;
 /// Handles AlterUserScramCredentials. Returns the records and one result per user. If one change is
 /// rejected, no change for that user is applied.
 ///
-/// `deletions` lists the user and mechanism of each credential to delete.
+/// `deletions` lists the user and mechanism of each credential to delete. A user that is left
+/// without credentials also loses its delegation tokens.
 pub fn alter_scram_credentials(
     image: &Image,
     deletions: &[(String, i8)],
@@ -60,7 +64,40 @@ pub fn alter_scram_credentials(
             .filter(|upsert| is_accepted(&upsert.name))
             .map(Record::UserScramCredential),
     );
+    records.extend(remove_orphaned_tokens(image, &records));
     (records, responses.into_iter().collect())
+}
+
+/// Returns the records that remove the tokens of the users whose last credential `changes` delete.
+fn remove_orphaned_tokens(image: &Image, changes: &[Record]) -> Vec<Record> {
+    let mut deleted = BTreeSet::new();
+    let mut upserted = BTreeSet::new();
+    for change in changes {
+        if let Record::RemoveUserScramCredential(credential) = change {
+            deleted.insert((credential.name.as_str(), credential.mechanism));
+        } else if let Record::UserScramCredential(credential) = change {
+            upserted.insert(credential.name.as_str());
+        }
+    }
+
+    let keeps_credential = |user: &str| {
+        upserted.contains(user)
+            || MECHANISMS.into_iter().any(|mechanism| {
+                image.scram_credential(user, mechanism).is_some()
+                    && !deleted.contains(&(user, mechanism))
+            })
+    };
+    let owners: BTreeSet<String> = deleted
+        .iter()
+        .filter(|(user, _)| !keeps_credential(user))
+        .map(|(user, _)| Principal::user(user).as_str().to_owned())
+        .collect();
+
+    let tokens = image.delegation_tokens().filter(|token| owners.contains(&token.owner));
+    tokens
+        .map(|token| RemoveDelegationTokenRecord { token_id: token.token_id.clone() })
+        .map(Record::RemoveDelegationToken)
+        .collect()
 }
 
 /// Validates one change. `iterations` is `Some` for an upsert and `None` for a deletion.

@@ -34,6 +34,9 @@ pub struct ImageDelta {
     pub created_acls: Vec<AccessControlEntry>,
     /// The access control entries that were removed.
     pub deleted_acls: Vec<AccessControlEntry>,
+    /// The user and the mechanism of each SCRAM credential that a record deleted, even if a later
+    /// one created it again. A snapshot does not show deletions.
+    pub deleted_credentials: BTreeSet<(String, i8)>,
     /// Whether any SCRAM credential, access control entry or delegation token may have changed.
     pub security_changed: bool,
     /// Whether a block of producer ids was allocated.
@@ -48,6 +51,7 @@ pub(super) struct Touched {
     pub(super) partitions: BTreeSet<PartitionId>,
     pub(super) quotas: BTreeSet<QuotaEntity>,
     pub(super) acls: BTreeSet<Uuid>,
+    pub(super) deleted_credentials: BTreeSet<(String, i8)>,
     pub(super) has_broker_setting: bool,
 }
 
@@ -91,6 +95,7 @@ impl ImageDelta {
                 .filter(|entity| old.quota(entity) != new.quota(entity))
                 .cloned()
                 .collect(),
+            deleted_credentials: touched.deleted_credentials.clone(),
             security_changed: !old.scram.ptr_eq(&new.scram) || !old.tokens.ptr_eq(&new.tokens),
             producer_ids_changed: old.next_producer_id != new.next_producer_id,
             ..Self::default()

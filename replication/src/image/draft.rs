@@ -195,6 +195,7 @@ impl ImageDraft {
         } else if let Record::RemoveUserScramCredential(removed) = record {
             let key = (removed.name.clone(), removed.mechanism);
             image.scram.remove_mut(&key);
+            self.touched.deleted_credentials.insert(key);
         } else if let Record::AccessControlEntry(entry) = record {
             image.acls.insert(entry);
             self.touched.acls.insert(entry.id);

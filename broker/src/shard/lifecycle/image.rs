@@ -1,5 +1,6 @@
 //! Applies a metadata image to the components of a shard.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millrace_io::ShardId;
@@ -46,6 +47,8 @@ impl Supervisor<'_> {
         self.network.update_limiter(self.cx);
         self.network.update_logins(self.cx);
         self.network.update_authorizer(self.cx);
+        // Clients may have logged in with the credentials of the stored image.
+        self.network.revoke_sessions(self.cx, &BTreeSet::new());
 
         if self.cx.id == ShardId(0) {
             self.cx.setup.shared.telemetry.update(&self.cx.image);
@@ -83,6 +86,9 @@ impl Supervisor<'_> {
         if delta.broker_settings_changed {
             self.network.update_limiter(self.cx);
             self.network.update_logins(self.cx);
+        }
+        if delta.security_changed || delta.broker_settings_changed {
+            self.network.revoke_sessions(self.cx, &delta.deleted_credentials);
         }
         self.network.apply_acl_changes(delta);
         // The replication throttle rates are broker settings.

@@ -10,6 +10,7 @@
 //! other request before authentication closes the connection. This module is pure; `logins.rs`
 //! checks the credentials. Source: KIP-43, KIP-152, KIP-368.
 
+use bytes::Bytes;
 use millrace_io::Mono;
 use millrace_net::ApiKey;
 use millrace_sasl::Mechanism;
@@ -27,8 +28,8 @@ pub(crate) struct Login {
     /// When the session expires, or `None` if it never does.
     until: Option<Mono>,
     renewal_began: Option<Mono>,
-    /// True if the client used a delegation token. Such a client may not make token requests.
-    pub uses_delegation_token: bool,
+    /// The delegation token that the client used, if any. Such a client may not make token requests.
+    pub token_id: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +49,8 @@ pub(crate) struct Exchange {
     pub is_raw_token: bool,
     /// The SCRAM challenge, once the client has sent its user name.
     pub challenge: Option<Challenge>,
+    /// The stored key of the user's credential at the time of the challenge.
+    pub stored_key: Option<Bytes>,
     /// True if an OAUTHBEARER token was rejected and the client has yet to acknowledge that.
     pub is_refused: bool,
     /// True if the client uses a delegation token. The user name is then the token id.
@@ -81,6 +84,16 @@ impl Login {
     /// Returns true once the client has authenticated, including while it re-authenticates.
     pub(crate) const fn is_authenticated(&self) -> bool {
         self.mechanism.is_some()
+    }
+
+    /// Returns the mechanism that the client authenticated with, once it has.
+    pub(super) const fn mechanism(&self) -> Option<Mechanism> {
+        self.mechanism
+    }
+
+    /// Ends the session at `until`, unless it ends earlier.
+    pub(super) fn shorten(&mut self, until: Mono) {
+        self.until = Some(self.until.map_or(until, |current| current.min(until)));
     }
 
     /// Returns true if the client has authenticated and no exchange is in progress.
@@ -151,6 +164,7 @@ impl Login {
             mechanism,
             is_raw_token: version == 0,
             challenge: None,
+            stored_key: None,
             is_refused: false,
             uses_delegation_token: false,
         };

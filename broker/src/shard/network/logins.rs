@@ -75,6 +75,14 @@ pub(crate) struct Authenticated {
     message: Vec<u8>,
     /// When the credential expires, or `None` if it never does.
     until: Option<WallMs>,
+    /// The delegation token that the client used, if any.
+    token_id: Option<String>,
+}
+
+impl Authenticated {
+    fn as_user(user: &str, until: Option<WallMs>) -> Self {
+        Self { principal: Principal::user(user), message: Vec::new(), until, token_id: None }
+    }
 }
 
 /// A failed authentication.
@@ -137,11 +145,7 @@ fn read_plain(config: &SaslConfig, token: &[u8]) -> Result<Step, LoginFailure> {
     let login = plain::Login::read(token);
     let user = login.as_ref().ok().map(|login| login.user.to_owned());
     match login.and_then(|login| login.check(config.users.get(login.user))) {
-        Ok(()) => {
-            let user = user.unwrap_or_default();
-            let principal = Principal::user(&user);
-            Ok(Step::Authenticated(Authenticated { principal, message: Vec::new(), until: None }))
-        }
+        Ok(()) => Ok(Step::Authenticated(Authenticated::as_user(&user.unwrap_or_default(), None))),
         Err(reason) => {
             let reason = reason.to_string();
             Err(LoginFailure { user, reason: reason.clone(), step: Step::Refused(reason) })
@@ -149,21 +153,31 @@ fn read_plain(config: &SaslConfig, token: &[u8]) -> Result<Step, LoginFailure> {
     }
 }
 
-/// Verifies the final SCRAM message. `holder` is the principal and its expiry time, or `None` if
-/// the delegation token has expired.
+/// Verifies the final SCRAM message, and that the credential of the challenge is still valid.
 fn read_proof(
+    cx: &Context,
+    exchange: &Exchange,
     hash: Hash,
     challenge: &Challenge,
     token: &[u8],
-    holder: Option<(Principal, Option<WallMs>)>,
 ) -> Result<Step, LoginFailure> {
+    let user = &challenge.user;
+    let holder = if exchange.uses_delegation_token {
+        token_holder(cx, user, cx.now.wall).map(|(principal, until)| (principal, Some(until)))
+    } else {
+        let stored = cx.image.scram_credential(user, scram_id(hash));
+        let is_current = stored.map(|stored| &stored.stored_key) == exchange.stored_key.as_ref();
+        is_current.then(|| (Principal::user(user), None))
+    };
+
     match (challenge.finish(token), holder) {
         (Ok(message), Some((principal, until))) => {
-            Ok(Step::Authenticated(Authenticated { principal, message, until }))
+            let token_id = exchange.uses_delegation_token.then(|| user.clone());
+            Ok(Step::Authenticated(Authenticated { principal, message, until, token_id }))
         }
         _ => {
             let reason = "unknown user or wrong password";
-            Err(LoginFailure::generic(Mechanism::Scram(hash), Some(challenge.user.clone()), reason))
+            Err(LoginFailure::generic(Mechanism::Scram(hash), Some(user.clone()), reason))
         }
     }
 }
@@ -204,9 +218,7 @@ fn read_bearer(
 
     match verified {
         Ok(jwt::TokenIdentity { user, expires_at_ms }) if bearer.is_authorized_as(&user) => {
-            let until = Some(WallMs(expires_at_ms));
-            let principal = Principal::user(&user);
-            Ok(Step::Authenticated(Authenticated { principal, message: Vec::new(), until }))
+            Ok(Step::Authenticated(Authenticated::as_user(&user, Some(WallMs(expires_at_ms)))))
         }
         Ok(jwt::TokenIdentity { user, .. }) => {
             let reason = "the authorization ID does not match the token's subject";
@@ -347,15 +359,7 @@ impl Network {
                 read_bearer(config, keys, exchange, token, now.wall)
             }
             Mechanism::Scram(hash) => match exchange.challenge.take() {
-                Some(challenge) => {
-                    let holder = if exchange.uses_delegation_token {
-                        let holder = token_holder(cx, &challenge.user, now.wall);
-                        holder.map(|(principal, until)| (principal, Some(until)))
-                    } else {
-                        Some((Principal::user(&challenge.user), None))
-                    };
-                    read_proof(hash, &challenge, token, holder)
-                }
+                Some(challenge) => read_proof(cx, exchange, hash, &challenge, token),
                 None => self.read_scram(cx, now, key, hash, token),
             },
         };
@@ -398,8 +402,10 @@ impl Network {
         let stored = if uses_delegation_token {
             None
         } else {
-            cx.image.scram_credential(&first.user, scram_id(hash)).map(credential)
+            cx.image.scram_credential(&first.user, scram_id(hash))
         };
+        exchange.stored_key = stored.map(|stored| stored.stored_key.clone());
+        let stored = stored.map(credential);
         let (message, challenge) = first.challenge(hash, stored, &nonce, &cx.setup.host.secret);
         exchange.challenge = Some(challenge);
         Ok(Step::More(message))
@@ -439,10 +445,8 @@ impl Network {
             return Err(PrincipalChanged { old, new: principal });
         }
 
-        let exchange =
-            login.exchange().map(|exchange| (exchange.mechanism, exchange.uses_delegation_token));
-        let (mechanism, uses_delegation_token) = exchange.unzip();
-        login.uses_delegation_token = uses_delegation_token.unwrap_or(false);
+        let mechanism = login.exchange().map(|exchange| exchange.mechanism);
+        login.token_id.clone_from(&authenticated.token_id);
 
         let configured =
             mechanism.and_then(|mechanism| config.lifetimes_ms.get(&mechanism)).copied();

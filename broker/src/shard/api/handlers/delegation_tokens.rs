@@ -64,7 +64,7 @@ impl Handler<'_> {
             SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl => true,
         };
         let uses_delegation_token =
-            client.login.as_ref().is_some_and(|login| login.uses_delegation_token);
+            client.login.as_ref().is_some_and(|login| login.token_id.is_some());
         if is_authenticated && !uses_delegation_token {
             Ok(())
         } else {

@@ -90,7 +90,7 @@ impl Network {
                     return NodeAccess::LoginPending;
                 };
                 // Without an authorizer, any user can create a delegation token for any owner.
-                !login.uses_delegation_token
+                login.token_id.is_none()
                     && (is_node_user(cx, &client.principal)
                         || self.is_declared_node(cx, key, client))
             }

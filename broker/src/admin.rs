@@ -41,13 +41,21 @@ use std::thread;
 
 use connections::{Connections, Responder};
 use hosts::AllowedHosts;
-use http::{Access, Head, Reply};
+use http::{Access, Head, METRICS, Reply, is_health_check};
+use metrics::UserNames;
 use millrace_sasl::Secret;
+use tracing::info;
 
-use crate::config::BrokerConfig;
+use crate::config::security::authenticates;
+use crate::config::{BrokerConfig, topic_config};
+use crate::logging::target;
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::counters::Counters;
 use crate::setup::Setup;
+
+/// Why a client on another host is refused, and the remedy.
+const RESTRICTION: &str = "this node has authentication or ACLs, so other hosts get only the health \
+                           checks and /metrics; set millrace.admin.password to open the other paths";
 
 /// The data that the admin port reports.
 #[derive(Clone, Debug, Default)]
@@ -91,6 +99,18 @@ impl MetricSources {
     /// Returns what this node knows about its cluster.
     fn view(&self) -> Arc<ClusterView> {
         self.counters().first().map_or_default(|shard| shard.cluster.read())
+    }
+
+    /// Whether the node has ACLs, or a listener that authenticates its clients.
+    fn restricts_clients(&self) -> bool {
+        let Some(setup) = &self.setup else { return false };
+        let cluster = self.view();
+        let view = topic_config::view(setup, &cluster.image);
+
+        let mut listeners = setup.listeners.iter();
+        setup.security.authorizer.is_some()
+            || listeners
+                .any(|listener| authenticates(&view, &listener.name, listener.security.protocol))
     }
 
     /// Returns the number of shards that are serving clients.
@@ -138,16 +158,29 @@ impl Admin {
     pub fn serve(self, sources: MetricSources, config: &BrokerConfig) -> io::Result<()> {
         let mut names = config.admin_allowed_hosts.clone();
         names.extend(config.admin.iter().map(|(host, _)| host.clone()));
+        if let Some(setup) = &sources.setup {
+            let advertised = setup.endpoints.iter().chain(&setup.controller_endpoints);
+            names.extend(advertised.map(|endpoint| endpoint.host.clone()));
+        }
         let access = Access {
             password: config.admin_password.clone(),
-            hosts: AllowedHosts::new(self.address.ip(), &names),
+            hosts: AllowedHosts::new(&names),
+            is_exposed: !self.address.ip().to_canonical().is_loopback(),
         };
+
+        let has_password = access.password.is_some();
+        if access.is_exposed && !has_password && sources.restricts_clients() {
+            info!(target: target::ADMIN, "{RESTRICTION}");
+        }
 
         let mut connections = Connections::new(self.listener, access)?;
         let sources = Arc::new(sources);
 
         let serve = move || {
-            let responder: Responder = Arc::new(move |target| route_request(target, &sources));
+            let responder: Responder = Arc::new(move |target, peer| {
+                let is_trusted = has_password || peer.to_canonical().is_loopback();
+                route_request(target, is_trusted, &sources)
+            });
             loop {
                 connections.poll(None, &responder);
             }
@@ -160,16 +193,24 @@ impl Admin {
 /// `decoders.rs`.
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
     // These rules make the parser read the `Authorization` and `Host` fields as well.
-    let access =
-        Access { password: Some(Secret::new("password")), hosts: AllowedHosts::Local(Vec::new()) };
+    let access = Access {
+        password: Some(Secret::new("password")),
+        hosts: AllowedHosts::Local(Vec::new()),
+        is_exposed: true,
+    };
     let head = Head::read(bytes, &access);
     matches!(head, Head::Unauthorized | Head::ForeignHost) || head.path().is_ok()
 }
 
-fn route_request(target: &str, sources: &MetricSources) -> Reply {
+/// Responds to a request. A client is trusted if it is on loopback or the port has a password.
+fn route_request(target: &str, is_trusted: bool, sources: &MetricSources) -> Reply {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let is_restricted = !is_trusted && !is_health_check(path) && sources.restricts_clients();
+
     match path {
-        "/metrics" => Reply::metrics(metrics::text(sources, query)),
+        METRICS if is_restricted => Reply::metrics(metrics::text(sources, query, UserNames::Hidden)),
+        METRICS => Reply::metrics(metrics::text(sources, query, UserNames::Shown)),
+        _ if is_restricted => Reply::forbidden(format!("{RESTRICTION}\n")),
         "/slowest" => Reply::json(slowest::json(sources, millrace_uring::sys::now().mono)),
         "/shards" => Reply::json(shards::json(sources)),
         "/host" => Reply::json(page::host(sources)),

@@ -5,6 +5,7 @@
 //! passwords are their names.
 
 mod access;
+mod admin_port;
 mod controller_listener;
 mod group_types;
 mod reports;

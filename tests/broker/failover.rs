@@ -80,7 +80,14 @@ fn the_route_and_the_page_have_the_verdict_of_doctor() {
         site.doctor().text.contains("offset.metadata.max.bytes: '")
     });
     await_text("/failover", &["HTTP/1.1 503", "no (settings-differ)"]);
-    await_text("/cluster", &[r#""survives_node_loss":false"#, "offset.metadata.max.bytes"]);
+    wait_for_value(
+        "the page has the verdict",
+        || site.get_on_loopback(0, "/cluster"),
+        |reply| {
+            reply.contains(r#""survives_node_loss":false"#)
+                && reply.contains("offset.metadata.max.bytes")
+        },
+    );
     await_text(
         "/failover?ignore=settings-differ",
         &["HTTP/1.1 200", "node: yes (only `millrace doctor`"],

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -31,8 +31,8 @@ const STACK_BYTES: usize = 256 << 10;
 /// The listener's key in the poller. Connections count from the next value.
 const LISTENER: u64 = 0;
 
-/// Returns the response for a path with its query string.
-pub(super) type Responder = Arc<dyn Fn(&str) -> Reply + Send + Sync>;
+/// Returns the response for a path with its query string, and the address of the client.
+pub(super) type Responder = Arc<dyn Fn(&str, IpAddr) -> Reply + Send + Sync>;
 
 pub(super) struct Connections {
     listener: TcpListener,
@@ -50,6 +50,7 @@ pub(super) struct Connections {
 
 struct Connection {
     stream: TcpStream,
+    peer: IpAddr,
     deadline: Instant,
     /// The part of the request that has arrived, or `None` after the response. The connection then
     /// stays open, because closing it with unread bytes could discard the response.
@@ -91,7 +92,7 @@ impl Connections {
         }
 
         while self.open.values().next().is_some_and(|oldest| time_left(oldest.deadline).is_zero()) {
-            self.close_oldest(&response(&Head::TooSlow, responder));
+            self.close_oldest(&Reply::too_slow());
         }
         // `accept` gives up the spare descriptor when the process has no other.
         if self.spare.is_none() {
@@ -116,7 +117,7 @@ impl Connections {
                 accepted => accepted,
             };
 
-            match accepted.and_then(|(stream, _)| self.add(stream)) {
+            match accepted.and_then(|(stream, peer)| self.add(stream, peer.ip())) {
                 Ok(key) => self.receive(key, responder),
                 Err(error) => {
                     if !std::mem::replace(&mut self.has_failed, true) {
@@ -130,7 +131,7 @@ impl Connections {
     }
 
     /// Registers a connection, which replaces the oldest at the limit, and returns its key.
-    fn add(&mut self, stream: TcpStream) -> io::Result<u64> {
+    fn add(&mut self, stream: TcpStream, peer: IpAddr) -> io::Result<u64> {
         if self.open.len() >= CONNECTIONS_MAX {
             self.close_oldest(&overloaded());
         }
@@ -140,7 +141,8 @@ impl Connections {
         self.poller.add(stream.as_fd(), self.last_key)?;
 
         let deadline = Instant::now() + CLIENT_TIME_MAX;
-        self.open.insert(self.last_key, Connection { stream, deadline, request: Some(Vec::new()) });
+        let connection = Connection { stream, peer, deadline, request: Some(Vec::new()) };
+        self.open.insert(self.last_key, connection);
         self.has_failed = false;
         Ok(self.last_key)
     }
@@ -160,7 +162,7 @@ impl Connections {
         self.workers.retain(|worker| !worker.is_finished());
         if head != Head::Partial {
             if head.is_immediate() {
-                connection.respond(&response(&head, responder));
+                connection.respond(&response(&head, connection.peer, responder));
             } else if self.workers.len() >= WORKERS_MAX {
                 connection.respond(&overloaded());
             } else {
@@ -176,8 +178,11 @@ impl Connections {
             return;
         }
 
-        // A client that disconnects or times out is not an error of the broker.
-        let work = move || drop(connection.respond_blocking(&response(&head, &responder)));
+        let work = move || {
+            let reply = response(&head, connection.peer, &responder);
+            // A client that disconnects or times out is not an error of the broker.
+            drop(connection.respond_blocking(&reply));
+        };
         let builder = thread::Builder::new().name("millrace-admin-client".to_owned());
         self.workers.extend(builder.stack_size(STACK_BYTES).spawn(work));
     }
@@ -238,14 +243,14 @@ fn overloaded() -> Reply {
     Reply::unavailable("too many connections\n".to_owned())
 }
 
-fn response(head: &Head, responder: &Responder) -> Reply {
+fn response(head: &Head, peer: IpAddr, responder: &Responder) -> Reply {
     // A query may hold anything that a user has typed.
     let path = head.path().ok().and_then(|path| path.split('?').next());
     debug!(target: target::ADMIN, path, "received a request");
 
     match head.path() {
-        Ok(path) if matches!(head, Head::Bodyless(_)) => responder(path).without_body(),
-        Ok(path) => responder(path),
+        Ok(path) if matches!(head, Head::Bodyless(_)) => responder(path, peer).without_body(),
+        Ok(path) => responder(path, peer),
         Err(reply) => reply,
     }
 }

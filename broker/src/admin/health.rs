@@ -18,7 +18,7 @@ impl Admin {
     /// for its cluster, and a liveness probe must not end it for that.
     pub fn serve_during<T>(&self, wait: impl FnOnce() -> T) -> io::Result<T> {
         let mut connections = Connections::new(self.listener.try_clone()?, Access::default())?;
-        let responder: Responder = Arc::new(reply_while_waiting);
+        let responder: Responder = Arc::new(|target, _| reply_while_waiting(target));
 
         thread::scope(|scope| {
             // The sender is dropped when `wait` returns, which ends the thread.

@@ -1,9 +1,13 @@
 //! Decides which `Host` headers the admin port accepts.
 //!
-//! A web site can point its own DNS name at 127.0.0.1, after which a browser lets its scripts read
-//! a port on loopback (DNS rebinding). Such a request still carries the site's name.
+//! A web site can point its own DNS name at loopback or at a private address, after which a browser
+//! lets its scripts read the port (DNS rebinding). Such a request still carries the site's name.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+/// The domains in which no web site can have a name: those of loopback (RFC 6761), of private
+/// networks, and of the pods and services of Kubernetes.
+const PRIVATE_DOMAINS: [&str; 4] = [".localhost", ".internal", ".svc", ".cluster.local"];
 
 #[derive(Debug, Default)]
 pub(super) enum AllowedHosts {
@@ -14,9 +18,9 @@ pub(super) enum AllowedHosts {
 }
 
 impl AllowedHosts {
-    /// Returns the rule for a port that is bound to `address`.
-    pub(super) fn new(address: IpAddr, names: &[String]) -> Self {
-        if !address.to_canonical().is_loopback() || names.iter().any(|name| name == "*") {
+    /// Returns the rule for a node with these names, of which `*` stands for all.
+    pub(super) fn new(names: &[String]) -> Self {
+        if names.iter().any(|name| name == "*") {
             return Self::Any;
         }
         Self::Local(names.iter().map(|name| host_of(name)).collect())
@@ -31,8 +35,10 @@ impl AllowedHosts {
         let bracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         let is_address = host.parse::<Ipv4Addr>().is_ok()
             || bracketed.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
-        // The public DNS has no names without a dot, and none below `localhost` (RFC 6761).
-        let is_local = !header.contains('.') || host.rsplit('.').next() == Some("localhost");
+        // The public DNS has no names without a dot.
+        let is_local = !header.contains('.')
+            || host == "localhost"
+            || PRIVATE_DOMAINS.iter().any(|domain| host.ends_with(domain));
         is_address || is_local || names.contains(&host)
     }
 }
@@ -50,30 +56,29 @@ fn host_of(authority: &str) -> String {
 mod tests {
     use super::*;
 
-    fn accepts(address: &str, name: &str, header: &str) -> bool {
-        AllowedHosts::new(address.parse().unwrap(), &[name.to_owned()]).accepts(header.as_bytes())
+    fn accepts(name: &str, header: &str) -> bool {
+        AllowedHosts::new(&[name.to_owned()]).accepts(header.as_bytes())
     }
 
     #[test]
-    fn loopback_accepts_only_addresses_local_names_and_listed_names() {
+    fn only_addresses_private_names_and_listed_names_are_accepted() {
         let accepted = "127.0.0.1:1 10.0.0.1 [::1]:1 [::ffff:127.0.0.1] LOCALHOST.:1 a.localhost \
-                        node1:1 ops.example OPS.example.:8443";
+                        node1:1 ops.example OPS.example.:8443 host.docker.internal log.ops.svc:1 \
+                        log-0.log-headless.ops.svc.cluster.local. 10-0-0-1.ops.pod.cluster.local";
         let refused = "a.example example. a.ops.example localhost.example 127.0.0.1.example:1 \
-                       [::1].example ops.example:a.example";
+                       [::1].example ops.example:a.example a.svc.example a.cluster.local.example \
+                       a.local a.notinternal";
 
-        for address in ["127.0.0.2", "::1", "::ffff:127.0.0.1"] {
-            for header in accepted.split(' ') {
-                assert!(accepts(address, "Ops.Example:443", header), "{header}");
-            }
-            for header in refused.split(' ') {
-                assert!(!accepts(address, "Ops.Example:443", header), "{header}");
-            }
+        for header in accepted.split(' ') {
+            assert!(accepts("Ops.Example:443", header), "{header}");
+        }
+        for header in refused.split(' ') {
+            assert!(!accepts("Ops.Example:443", header), "{header}");
         }
     }
 
     #[test]
-    fn other_addresses_and_the_wildcard_accept_any_name() {
-        assert!(accepts("0.0.0.0", "ops.example", "a.example"));
-        assert!(accepts("127.0.0.1", "*", "a.example"));
+    fn the_wildcard_accepts_any_name() {
+        assert!(accepts("*", "a.example"));
     }
 }

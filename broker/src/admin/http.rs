@@ -13,16 +13,25 @@ use super::hosts::AllowedHosts;
 const HEALTH_CHECKS: [&str; 4] = ["/healthz", "/readyz", "/caughtup", "/insync"];
 /// This health check is open too, but it waits for the other nodes.
 const FAILOVER_CHECK: &str = "/failover";
+/// The path of the metrics.
+pub(super) const METRICS: &str = "/metrics";
 /// The maximum size of a request head.
 pub(super) const HEAD_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of header fields in a request.
 const FIELDS_MAX: usize = 64;
+
+/// Whether a path is that of a health check.
+pub(super) fn is_health_check(path: &str) -> bool {
+    HEALTH_CHECKS.contains(&path) || path == FAILOVER_CHECK
+}
 
 /// What a request needs for any path other than a health check.
 #[derive(Debug, Default)]
 pub(super) struct Access {
     pub password: Option<Secret>,
     pub hosts: AllowedHosts,
+    /// Whether other hosts can reach the port. Their scrapers may know the node by any name.
+    pub is_exposed: bool,
 }
 
 /// The result of parsing the bytes received so far.
@@ -44,8 +53,6 @@ pub(super) enum Head {
     Malformed,
     /// The head exceeds [`HEAD_BYTES_MAX`] or has too many fields.
     TooLarge,
-    /// The head did not arrive before the timeout.
-    TooSlow,
 }
 
 impl Head {
@@ -66,11 +73,16 @@ impl Head {
         let target = request.path.and_then(|path| path.split('#').next()).unwrap_or_default();
         let path = target.split('?').next().unwrap_or_default();
 
-        let is_protected = !HEALTH_CHECKS.contains(&path) && path != FAILOVER_CHECK;
+        let is_protected = !is_health_check(path);
+        // Browsers send this field, and a script cannot remove it.
+        let is_browser =
+            request.headers.iter().any(|field| field.name.eq_ignore_ascii_case("accept-language"));
+        let is_scrape = access.is_exposed && path == METRICS && !is_browser;
+
         // A request without the header is not a browser's.
         let mut hosts =
             request.headers.iter().filter(|field| field.name.eq_ignore_ascii_case("host"));
-        if is_protected && !hosts.all(|field| access.hosts.accepts(field.value)) {
+        if is_protected && !is_scrape && !hosts.all(|field| access.hosts.accepts(field.value)) {
             return Self::ForeignHost;
         }
 
@@ -112,7 +124,6 @@ impl Head {
             Self::TooLarge => {
                 refuse("431 Request Header Fields Too Large", "request headers too large\n")
             }
-            Self::TooSlow => refuse("408 Request Timeout", "request timed out\n"),
         }
     }
 }
@@ -187,12 +198,22 @@ impl Reply {
         Self::new("400 Bad Request", body)
     }
 
+    /// Returns status 403.
+    pub(super) fn forbidden(body: String) -> Self {
+        Self::new("403 Forbidden", body)
+    }
+
     /// Returns status 404.
     pub(super) fn not_found() -> Self {
         Self::new(
             "404 Not Found",
             "not found; try /metrics, /healthz, /readyz or /page\n".to_owned(),
         )
+    }
+
+    /// Returns status 408.
+    pub(super) fn too_slow() -> Self {
+        Self::new("408 Request Timeout", "request timed out\n".to_owned())
     }
 
     /// Turns the response into the response to a HEAD request.

@@ -27,9 +27,9 @@ address cannot be bound, the broker does not start. An empty value disables the 
 
 The port serves HTTP/1.1 GET and HEAD: one request per connection, and 5 seconds for each. Health checks
 except `/failover` always get a response, and at most 16 other requests run at a time. Beyond 64 idle connections, the oldest is
-closed. The port has no TLS. It requires no authentication unless `millrace.admin.password` is set;
-then every path except the health checks needs that password, by HTTP Basic authentication or as a bearer token.
-On loopback, the port [checks the `Host` header](SECURITY.md#the-admin-port).
+closed. The port has no TLS. If `millrace.admin.password` is set, every path except the health checks needs that password,
+by HTTP Basic authentication or as a bearer token. Without it, a node with authentication or ACLs serves other hosts
+[only the health checks and the metrics](SECURITY.md#the-admin-port), with an empty label `user`. The port also checks the `Host` header.
 
 | Path | Response |
 |---|---|

@@ -28,6 +28,23 @@ impl Family {
     }
 }
 
+/// Whether the label `user` has its value.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum UserNames {
+    Shown,
+    Hidden,
+}
+
+impl UserNames {
+    /// Returns the value of the label for a user.
+    pub(super) const fn label(self, user: &str) -> &str {
+        match self {
+            Self::Shown => user,
+            Self::Hidden => "",
+        }
+    }
+}
+
 pub(super) const COUNTER: &str = "counter";
 pub(super) const GAUGE: &str = "gauge";
 
@@ -125,7 +142,7 @@ pub(super) const DEPRECATED: [(&str, &str, &str); 2] = [
 ];
 
 /// Renders all metrics, or all but the deprecated ones if the query has `deprecated=false`.
-pub(super) fn text(sources: &MetricSources, query: &str) -> String {
+pub(super) fn text(sources: &MetricSources, query: &str, users: UserNames) -> String {
     let shards = sources.counters();
     let mut out = String::with_capacity(64 << 10);
 
@@ -139,12 +156,12 @@ pub(super) fn text(sources: &MetricSources, query: &str) -> String {
     super::slow_followers::write(&mut out, &shards);
     super::resources::write(&mut out, sources);
     super::groups::write(&mut out, &super::lag::of_own_groups(sources));
-    super::quotas::write(&mut out, &shards);
+    super::quotas::write(&mut out, &shards, users);
     write_driver_metrics(&mut out, sources);
     for (family, (labels, value)) in process_families().iter().zip(process_values(sources)) {
         write_sample(&mut out, family, &labels, &value);
     }
-    super::clients::write(&mut out, &sources.telemetry.pushed());
+    super::clients::write(&mut out, &sources.telemetry.pushed(), users);
     out
 }
 
@@ -321,7 +338,7 @@ mod tests {
     #[test]
     fn shards_are_summed() {
         // Two shards have counted 2 and 40 requests, and a third has not started.
-        let text = text(&sources(), "");
+        let text = text(&sources(), "", UserNames::Shown);
         assert!(text.contains("\nmillrace_requests_total 42\n"), "{text}");
         assert!(text.contains("\nmillrace_shards 3\n"));
     }
@@ -329,7 +346,7 @@ mod tests {
     #[test]
     fn a_histogram_is_cumulative_and_ends_at_infinity() {
         // Two shards have each recorded one Produce request of 3 µs.
-        let text = text(&sources(), "");
+        let text = text(&sources(), "", UserNames::Shown);
         let bucket = |le: &str| {
             let start = format!("millrace_request_seconds_bucket{{api=\"Produce\",le=\"{le}\"}} ");
             let line = text.lines().find_map(|line| line.strip_prefix(start.as_str()));
@@ -348,7 +365,7 @@ mod tests {
         let counters = sources.shards[0].get().expect("begun");
         counters.stage(Stage::Sync).observe(5_000_000);
 
-        let text = text(&sources, "");
+        let text = text(&sources, "", UserNames::Shown);
         assert!(text.contains("millrace_stage_seconds_count{stage=\"sync\"} 1\n"), "{text}");
         assert!(text.contains("millrace_stage_seconds_sum{stage=\"sync\"} 0.005\n"));
         assert!(text.contains("millrace_stage_seconds_count{stage=\"park\"} 0\n"));

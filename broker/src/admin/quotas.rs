@@ -7,14 +7,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use millrace_net::quota::{QuotaEntity, QuotaKind};
+use millrace_net::quota::QuotaKind;
 
-use super::metrics::{COUNTER, Family, GAUGE, Label, seconds, write_header};
+use super::metrics::{COUNTER, Family, GAUGE, Label, UserNames, seconds, write_header};
 use crate::metrics::counters::Counters;
 use crate::metrics::quota_use::{QuotaUse, Totals};
 
 const WITH_TYPE: &str = "type, user, client_id";
 const WITHOUT_TYPE: &str = "user, client_id";
+
+/// The totals by quota type and by the labels `user` and `client_id`.
+type Sums<'a> = BTreeMap<(QuotaKind, &'a str, &'a str), Totals>;
 
 /// Returns the quota metrics with their label names.
 pub(super) fn quota_families() -> [(Family, &'static str); 6] {
@@ -61,12 +64,12 @@ pub(super) fn quota_families() -> [(Family, &'static str); 6] {
     ]
 }
 
-/// Appends all quota metrics to `out`.
-pub(super) fn write(out: &mut String, shards: &[&Counters]) {
+/// Appends all quota metrics to `out`. Entities that differ only in a hidden user share a series.
+pub(super) fn write(out: &mut String, shards: &[&Counters], users: UserNames) {
     let published: Vec<Arc<QuotaUse>> = shards.iter().map(|shard| shard.quota_use.read()).collect();
-    let mut sums: BTreeMap<&QuotaEntity, Totals> = BTreeMap::new();
+    let mut sums = Sums::new();
     for (holder, totals) in published.iter().flat_map(|shard| &shard.holders) {
-        let sum = sums.entry(holder).or_default();
+        let sum = sums.entry((holder.kind, users.label(&holder.user), &holder.client)).or_default();
         *sum = sum.plus(*totals);
     }
 
@@ -96,20 +99,20 @@ pub(super) fn write(out: &mut String, shards: &[&Counters]) {
 fn write_family(
     out: &mut String,
     metric: &(Family, &str),
-    sums: &BTreeMap<&QuotaEntity, Totals>,
+    sums: &Sums<'_>,
     value_of: impl Fn(QuotaKind, Totals) -> Option<String>,
 ) {
     let (family, labels) = metric;
     write_header(out, family);
 
-    for (holder, totals) in sums {
-        let Some(value) = value_of(holder.kind, *totals) else { continue };
-        let user = Label(&holder.user);
-        let client = Label(&holder.client);
+    for (&(kind, user, client), totals) in sums {
+        let Some(value) = value_of(kind, *totals) else { continue };
+        let user = Label(user);
+        let client = Label(client);
 
         let _ = write!(out, "{}{{", family.name);
         if *labels == WITH_TYPE {
-            let _ = write!(out, "type=\"{}\",", type_label(holder.kind));
+            let _ = write!(out, "type=\"{}\",", type_label(kind));
         }
         let _ = writeln!(out, "user=\"{user}\",client_id=\"{client}\"}} {value}");
     }
@@ -127,7 +130,30 @@ const fn type_label(kind: QuotaKind) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use millrace_net::quota::QuotaEntity;
+
     use super::*;
+
+    #[test]
+    fn hidden_users_share_one_series() {
+        let usage = |user: &str, used| {
+            let holder =
+                QuotaEntity { kind: QuotaKind::Fetch, user: user.into(), client: "".into() };
+            (Arc::new(holder), Totals { used, waits: 0, wait_ms: 0 })
+        };
+        let counters = Box::new(Counters::default());
+        let holders = [usage("alice", 10), usage("bob", 5)].into_iter().collect();
+        assert!(counters.quota_use.publish(Arc::new(QuotaUse { holders, omitted: 0 })));
+
+        let mut out = String::new();
+        write(&mut out, &[&counters], UserNames::Hidden);
+
+        let bytes = out.lines().filter(|line| line.starts_with("millrace_quota_bytes_total"));
+        assert_eq!(
+            bytes.collect::<Vec<_>>(),
+            [r#"millrace_quota_bytes_total{type="Fetch",user="",client_id=""} 15"#]
+        );
+    }
 
     #[test]
     fn usage_is_summed_over_shards_in_the_unit_of_its_quota() {
@@ -152,7 +178,7 @@ mod tests {
         ];
 
         let mut out = String::new();
-        write(&mut out, &shards.each_ref().map(AsRef::as_ref));
+        write(&mut out, &shards.each_ref().map(AsRef::as_ref), UserNames::Shown);
 
         let samples: Vec<&str> = out.lines().filter(|line| !line.starts_with('#')).collect();
         let produce = r#"{type="Produce",user="",client_id="a\"b"}"#;

@@ -1,12 +1,15 @@
 //! Three hosts with passwords and ACLs, and the operations that their clients perform.
 
 use std::cell::Cell;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use std::{fmt, fs};
 
 use serde_json::Value;
+use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
 use super::faults::Fault;
@@ -130,6 +133,20 @@ impl Site {
     /// Writes a node's file. The lines override the usual ones.
     pub(super) fn write_config(&self, node: usize, lines: &[&str]) {
         fs::write(self.config_path(node), format!("{CONFIG}{}\n", lines.join("\n"))).unwrap();
+    }
+
+    /// Requests a path of a node's admin port from loopback, because other hosts are refused.
+    pub(super) fn get_on_loopback(&self, node: usize, path: &str) -> String {
+        let admin: SocketAddr = self.cluster.nodes[node].admin().parse().unwrap();
+        let open = || Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        let mut socket = self.network.hosts[node].within(open);
+        socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
+        socket.connect(&admin.into()).unwrap();
+        write!(socket, "GET {path} HTTP/1.1\r\n\r\n").unwrap();
+
+        let mut response = String::new();
+        socket.read_to_string(&mut response).unwrap();
+        response
     }
 
     /// Changes a file or a link of the running cluster.

@@ -57,11 +57,11 @@ impl Subscriptions {
         });
 
         let parsed = all.filter_map(|(resource, settings)| {
-            let report = |selector: &&str| {
+            let report = |(selector, reason): &(&str, String)| {
                 warn!(
                     target: target::CONFIG,
-                    "client metrics subscription {} matches no client, because '{selector}' is too \
-                     large or uses an unsupported construct, such as a lookahead",
+                    "client metrics subscription {} matches no client, because of '{selector}': \
+                     {reason}",
                     resource.name
                 );
             };
@@ -103,8 +103,8 @@ impl Resource {
         self.patterns.iter().all(|(field, pattern)| pattern.is_match(&client.fields[*field]))
     }
 
-    /// The error is the selector that cannot be compiled.
-    fn parse(settings: &Overrides) -> Result<Self, &str> {
+    /// The error has the selector that cannot be compiled.
+    fn parse(settings: &Overrides) -> Result<Self, (&str, String)> {
         let list =
             |name: &str| split_list(settings.get(name).map_or("", String::as_str)).into_iter();
         let selectors = list("match").filter(|selector| !selector.is_empty());
@@ -113,7 +113,7 @@ impl Resource {
             metrics: list("metrics").map(Arc::from).collect(),
             interval_ms: interval_ms.unwrap_or(INTERVAL_MS).max(1),
             patterns: selectors
-                .map(|selector| compile(selector).ok_or(selector))
+                .map(|selector| compile(selector).map_err(|reason| (selector, reason)))
                 .collect::<Result<_, _>>()?,
         })
     }
@@ -121,10 +121,11 @@ impl Resource {
 
 /// Compiles `FIELD=PATTERN`. The pattern must match the whole value.
 /// Returns the field's index in [`CLIENT_FIELDS`] with the pattern.
-fn compile(selector: &str) -> Option<(usize, Regex)> {
-    let (field, pattern) = selector.split_once('=')?;
-    let pattern = compile_anchored(pattern.trim(), PATTERN_BYTES_MAX).ok()?;
-    Some((CLIENT_FIELDS.iter().position(|name| *name == field.trim())?, pattern))
+fn compile(selector: &str) -> Result<(usize, Regex), String> {
+    let (field, pattern) = selector.split_once('=').ok_or("it is not FIELD=PATTERN")?;
+    let index = CLIENT_FIELDS.iter().position(|name| *name == field.trim());
+    let pattern = compile_anchored(pattern.trim(), PATTERN_BYTES_MAX);
+    Ok((index.ok_or("the field is unknown")?, pattern.map_err(|error| error.to_string())?))
 }
 
 /// Sorts strings into the order in which a `java.util.HashSet` iterates over them.

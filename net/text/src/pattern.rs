@@ -1,4 +1,6 @@
-//! Regular expressions that must match a whole text, as Java's `Matcher.matches` requires.
+//! Compiles regular expressions, in Java's syntax or in that of the `regex` crate.
+
+mod java;
 
 use regex::{Regex, RegexBuilder};
 
@@ -25,7 +27,7 @@ impl From<regex::Error> for PatternError {
     }
 }
 
-/// Checks that a pattern can be parsed.
+/// Checks that a pattern of the `regex` crate can be parsed.
 pub fn check_syntax(pattern: &str) -> Result<(), PatternError> {
     // This size limit ends the compilation soon after parsing.
     match RegexBuilder::new(pattern).size_limit(0).build() {
@@ -34,15 +36,17 @@ pub fn check_syntax(pattern: &str) -> Result<(), PatternError> {
     }
 }
 
-/// Compiles a pattern so that it matches only whole texts.
+/// Compiles a Java pattern so that it matches only whole texts, as `Matcher.matches` does.
 pub fn compile_anchored(pattern: &str, compiled_bytes_max: usize) -> Result<Regex, PatternError> {
-    // An invalid pattern such as `a)|(b` would become valid in parentheses, and escape the anchors.
-    check_syntax(pattern)?;
-
-    compile(&format!(r"\A(?:{pattern})\z"), compiled_bytes_max)
+    compile(&format!(r"\A(?:{})\z", java::translate(pattern)?), compiled_bytes_max)
 }
 
-/// Compiles a pattern for short texts, such as names, with bounded memory.
+/// Compiles a Java pattern so that it matches anywhere in a text, as `Matcher.find` does.
+pub fn compile_unanchored(pattern: &str, compiled_bytes_max: usize) -> Result<Regex, PatternError> {
+    compile(&java::translate(pattern)?, compiled_bytes_max)
+}
+
+/// Compiles a pattern of the `regex` crate for short texts, such as names, with bounded memory.
 pub fn compile(pattern: &str, compiled_bytes_max: usize) -> Result<Regex, PatternError> {
     let mut builder = RegexBuilder::new(pattern);
     builder.size_limit(compiled_bytes_max.saturating_mul(REVERSED_FACTOR));
@@ -76,8 +80,8 @@ mod tests {
 
     #[test]
     fn pattern_that_fits_is_not_refused_for_its_reversed_automaton() {
-        // Each repetition takes about 17 kB, and 50 kB when reversed.
-        assert!(compile_anchored(r"\w{55}", 1 << 20).is_ok());
-        assert!(compile_anchored(r"\w{100}", 1 << 20).is_err());
+        // Each repetition takes about 15 kB, and 43 kB when reversed.
+        assert!(compile_anchored(r"\pL{55}", 1 << 20).is_ok());
+        assert!(compile_anchored(r"\pL{100}", 1 << 20).is_err());
     }
 }

@@ -9,8 +9,13 @@
 //! The first rule whose pattern matches the whole subject produces the name, and `DEFAULT` uses the
 //! subject itself. In patterns and replacements, a backslash escapes the next character, including
 //! `/` and `,`.
+//!
+//! Kafka then calls `String.replaceAll`, which searches the subject again without anchors. A lazy
+//! pattern may therefore replace only a part, and `.*` matches a second time at the end.
 
-use millrace_text::pattern::{DEFAULT_COMPILED_BYTES_MAX, PatternError, compile_anchored};
+use millrace_text::pattern::{
+    DEFAULT_COMPILED_BYTES_MAX, PatternError, compile_anchored, compile_unanchored,
+};
 use regex::Regex;
 
 /// An ordered list of principal mapping rules.
@@ -20,12 +25,12 @@ pub struct Rules(Vec<Rule>);
 #[derive(Clone, Debug)]
 enum Rule {
     Default,
-    Replace { pattern: Regex, replacement: Vec<Piece>, case: Case },
+    Replace { whole: Regex, part: Regex, replacement: Vec<Piece>, case: Case },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
-    Text(String),
+    Literal(char),
     Group(usize),
 }
 
@@ -57,6 +62,8 @@ enum SyntaxError {
     InvalidPattern(PatternError),
     #[error("only L or U may follow the replacement")]
     TrailingText,
+    #[error("a $ in the replacement names no group of the pattern; write \\$ for the character")]
+    UnknownGroup,
 }
 
 impl Rules {
@@ -93,25 +100,46 @@ impl Rules {
 
 impl Rule {
     fn name(&self, subject: &str) -> Option<String> {
-        let Self::Replace { pattern, replacement, case } = self else {
+        let Self::Replace { whole, part, replacement, case } = self else {
             return Some(subject.to_owned());
         };
 
-        let groups = pattern.captures(subject)?;
-        let name: String = replacement
-            .iter()
-            .map(|piece| match piece {
-                Piece::Text(text) => text.as_str(),
-                Piece::Group(group) => groups.get(*group).map_or("", |capture| capture.as_str()),
-            })
-            .collect();
+        if !whole.is_match(subject) {
+            return None;
+        }
 
+        let name = replace_all(part, subject, replacement);
         Some(match case {
             Case::Kept => name,
             Case::Lower => name.to_lowercase(),
             Case::Upper => name.to_uppercase(),
         })
     }
+}
+
+/// Replaces every match. Unlike in `Regex::replace_all`, an empty match may directly follow another.
+fn replace_all(pattern: &Regex, subject: &str, replacement: &[Piece]) -> String {
+    let mut name = String::new();
+    let mut copied = 0;
+    let mut from = 0;
+    while let Some(groups) = pattern.captures_at(subject, from) {
+        let found = groups.get_match();
+        name.push_str(&subject[copied..found.start()]);
+        for piece in replacement {
+            match *piece {
+                Piece::Literal(character) => name.push(character),
+                Piece::Group(group) => name.extend(groups.get(group).map(|text| text.as_str())),
+            }
+        }
+
+        copied = found.end();
+        from = found.end();
+        if found.is_empty() {
+            let Some(next) = subject[from..].chars().next() else { break };
+            from += next.len_utf8();
+        }
+    }
+    name + &subject[copied..]
 }
 
 /// Parses the first rule, and returns it with the text after its comma.
@@ -140,10 +168,12 @@ fn parse_replace_rule(text: &str) -> Result<(Rule, &str), SyntaxError> {
         _ => (Case::Kept, rest),
     };
 
-    let pattern = compile_anchored(pattern, DEFAULT_COMPILED_BYTES_MAX)
+    let whole = compile_anchored(pattern, DEFAULT_COMPILED_BYTES_MAX)
         .map_err(SyntaxError::InvalidPattern)?;
-    let replacement = parse_replacement(replacement, pattern.captures_len());
-    Ok((Rule::Replace { pattern, replacement, case }, rest))
+    let part = compile_unanchored(pattern, DEFAULT_COMPILED_BYTES_MAX)
+        .map_err(SyntaxError::InvalidPattern)?;
+    let replacement = parse_replacement(replacement, &part).ok_or(SyntaxError::UnknownGroup)?;
+    Ok((Rule::Replace { whole, part, replacement, case }, rest))
 }
 
 /// Splits the text at its first unescaped `/`.
@@ -157,31 +187,44 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
     Some((&text[..end], &text[end + 1..]))
 }
 
-/// Parses a replacement into text and group references. A `$` with a nonexistent group is literal.
-fn parse_replacement(replacement: &str, groups: usize) -> Vec<Piece> {
+/// Parses a replacement, or returns `None` if Kafka would fail to apply it.
+fn parse_replacement(replacement: &str, pattern: &Regex) -> Option<Vec<Piece>> {
+    // Kafka takes one number without a group literally, provided that the pattern has groups.
+    let mut allows_literal = pattern.captures_len() > 1;
     let mut pieces = Vec::new();
-    let mut text = String::new();
-    let mut characters = replacement.chars().peekable();
+    let mut characters = replacement.chars();
     while let Some(character) = characters.next() {
-        let group =
-            characters.peek().and_then(|next| next.to_digit(10)).map(|digit| digit as usize);
-        match (character, group) {
-            ('$', Some(group)) if group < groups => {
-                characters.next();
-                if !text.is_empty() {
-                    pieces.push(Piece::Text(std::mem::take(&mut text)));
-                }
-                pieces.push(Piece::Group(group));
+        let rest = characters.as_str();
+        pieces.push(match character {
+            '\\' => Piece::Literal(characters.next()?),
+            '$' if let Some((group, rest)) = parse_reference(rest, pattern) => {
+                characters = rest.chars();
+                Piece::Group(group)
             }
-            ('\\', _) => text.extend(characters.next()),
-            _ => text.push(character),
-        }
+            '$' if allows_literal && rest.starts_with(|next: char| next.is_ascii_digit()) => {
+                allows_literal = false;
+                Piece::Literal('$')
+            }
+            '$' => return None,
+            _ => Piece::Literal(character),
+        });
+    }
+    Some(pieces)
+}
+
+/// Parses the `{name}` or the number after a `$`, and returns the group with the remaining text.
+/// A number has as many digits as still name a group.
+fn parse_reference<'t>(text: &'t str, pattern: &Regex) -> Option<(usize, &'t str)> {
+    if let Some(braced) = text.strip_prefix('{') {
+        let (name, rest) = braced.split_once('}')?;
+        return Some((pattern.capture_names().position(|other| other == Some(name))?, rest));
     }
 
-    if !text.is_empty() {
-        pieces.push(Piece::Text(text));
-    }
-    pieces
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    (1..=digits).rev().find_map(|length| {
+        let group: usize = text[..length].parse().ok()?;
+        (group < pattern.captures_len()).then_some((group, &text[length..]))
+    })
 }
 
 #[cfg(test)]
@@ -199,12 +242,29 @@ mod tests {
             ("RULE:^CN=(.*?),OU=.*$/$1/L , DEFAULT", Some("duke")),
             ("RULE:^CN=(.*?), *OU=(.*?),.*$/$1@$2/U", Some("DUKE@JAVASOFT")),
             ("RULE:CN=(.*?)/$1/", Some("Duke,OU=JavaSoft,O=Sun Microsystems,C=US")),
-            ("RULE:^CN=x$/$1/,RULE:^.*C=(..)$/a\\/$1$7/L", Some("a/us$7")),
+            ("RULE:^CN=(x)$/$1/,RULE:^.*C=(..)$/a\\/$1$7/L", Some("a/us$7")),
             ("RULE:^OU=(.*)$/$1/", None),
             ("RULE:Duke/$0/", None),
         ] {
             let name = Rules::parse(rules).map(|rules| rules.name(SUBJECT));
             assert_eq!(name, Ok(expected.map(str::to_owned)), "{rules}");
+        }
+    }
+
+    /// The expected names are those of Kafka 4.4.
+    #[test]
+    fn replacements_give_the_names_that_kafka_gives() {
+        for (rule, expected) in [
+            ("RULE:^CN=(?<name>[^,]+),.*$/${name}/", "Duke"),
+            (r"RULE:^CN=([\w-.]+),.*$/$1_user/", "Duke_user"),
+            (r"RULE:^CN=(\p{Alnum}+),.*$/$12\$1/", "Duke2$1"),
+            ("RULE:(.)(.)(.)(.)(.)(.)(.)(.)(.)(.).*/$10$1/", "UC"),
+            ("RULE:^CN=(x)?(D).*/$1$2/", "D"),
+            ("RULE:.*/user/", "useruser"),
+            ("RULE:CN=(.*?),.*?/$1@/", "Duke@OU=JavaSoft,O=Sun Microsystems,C=US"),
+        ] {
+            let name = Rules::parse(rule).map(|rules| rules.name(SUBJECT));
+            assert_eq!(name, Ok(Some(expected.to_owned())), "{rule}");
         }
     }
 
@@ -219,6 +279,11 @@ mod tests {
             "RULE:^CN=(/$1/",
             "DEFAULT DEFAULT",
             "RULE:^CN=(?!x)(.*)$/$1/",
+            "RULE:^CN=(?<name>.*)$/${other}/",
+            "RULE:^CN=(?<name>.*)$/$name/",
+            "RULE:^CN=.*$/$1/",
+            "RULE:^CN=(.*)$/$1$/",
+            "RULE:^CN=(.*)$/$2$3/",
         ] {
             assert!(Rules::parse(rules).is_err(), "{rules}");
         }

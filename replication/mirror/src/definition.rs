@@ -5,7 +5,7 @@ use std::ops::Range;
 use millrace_replication::controller::mirror::MANAGED;
 use millrace_replication::record::ConfigRecord;
 use millrace_replication::{ConfigResource, Image, Record};
-use millrace_text::pattern::{PatternError, check_syntax};
+use millrace_text::pattern::{PatternError, compile_anchored};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +64,7 @@ impl Settings {
         self.compile()?;
 
         for pattern in [&self.topics, &self.exclude, &self.groups] {
-            check_syntax(&alternation(pattern))
+            compile_anchored(&alternation(pattern), COMPILED_BYTES_MAX)
                 .map_err(|error| invalid_pattern(pattern, &error))?;
         }
         Ok(())
@@ -153,11 +153,14 @@ fn alternation(pattern: &str) -> String {
     alternatives(pattern).collect::<Vec<_>>().join("|")
 }
 
-/// Compiles a comma-separated list of regular expressions, each of which must match a whole name.
+/// Compiles a comma-separated list of Java patterns, each of which must match a whole name.
 fn compile(pattern: &str) -> Result<Regex, MirrorError> {
-    // Earlier versions stored patterns such as `a)|(b`, which `compile_anchored` would refuse.
-    let anchored = format!("^(?:{})$", alternation(pattern));
-    let regex = millrace_text::pattern::compile(&anchored, COMPILED_BYTES_MAX);
+    let joined = alternation(pattern);
+    let regex = compile_anchored(&joined, COMPILED_BYTES_MAX).or_else(|error| {
+        // Earlier versions stored patterns such as `a)|(b` and `[[:alpha:]]`.
+        let anchored = format!("^(?:{joined})$");
+        millrace_text::pattern::compile(&anchored, COMPILED_BYTES_MAX).or(Err(error))
+    });
     regex.map_err(|error| invalid_pattern(pattern, &error))
 }
 
@@ -259,6 +262,14 @@ mod tests {
     use std::assert_matches;
 
     use super::{MirrorError, Settings};
+
+    #[test]
+    fn patterns_have_their_meaning_in_java() {
+        let settings = Settings::new(vec!["source:9092".to_owned()], r"[\w-.]+\Q.\Ea".to_owned());
+
+        assert_matches!(settings.validate(), Ok(()));
+        assert!(settings.compile().unwrap().has_topic("web-1.a"));
+    }
 
     #[test]
     fn unbalanced_pattern_is_refused_but_a_stored_one_still_compiles() {

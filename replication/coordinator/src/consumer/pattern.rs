@@ -10,7 +10,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use millrace_replication::Image;
-use millrace_text::pattern::compile_anchored;
+use millrace_text::pattern::check_syntax;
 use regex::Regex;
 
 /// The maximum size of a compiled expression in bytes. It exists only during matching, but a client
@@ -84,7 +84,10 @@ fn topics(expression: &str, image: &Image) -> BTreeSet<String> {
 /// Compiles an expression, anchored so that it matches whole names only.
 fn compile(expression: &str) -> Option<Regex> {
     let expression = translate(expression)?;
-    compile_anchored(&expression, COMPILED_BYTES_MAX).ok()
+    // An invalid expression such as `a)|(b` would become valid in parentheses.
+    check_syntax(&expression).ok()?;
+
+    millrace_text::pattern::compile(&format!(r"\A(?:{expression})\z"), COMPILED_BYTES_MAX).ok()
 }
 
 /// The maximum repetition count that RE2 allows.

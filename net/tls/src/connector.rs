@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore,
-    SignatureScheme,
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme,
 };
 
 use crate::acceptor::{AcceptorError, Settings};
@@ -18,7 +17,7 @@ use crate::clock::Clock;
 use crate::host::covers_dns_name;
 use crate::keystore::KeyMaterial;
 use crate::session::{Failure, Session};
-use crate::verifier::{Signatures, Verdict, authorities, root_store, verify_java_exceptions};
+use crate::verifier::{Role, Signatures, Truststore};
 
 /// `ssl.endpoint.identification.algorithm`: whether the server's certificate must match its host
 /// name.
@@ -49,8 +48,7 @@ impl Connector {
         let other = |error: Error| AcceptorError::Other(error.to_string());
         let provider = settings.provider();
         let verifier = ServerVerifier {
-            roots: root_store(&authorities(trusted)),
-            trusted: trusted.to_vec(),
+            truststore: Truststore::new(trusted, provider),
             host_check,
             signatures: Signatures(provider.signature_verification_algorithms),
         };
@@ -93,8 +91,7 @@ fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
 
 #[derive(Debug)]
 struct ServerVerifier {
-    roots: RootCertStore,
-    trusted: Vec<CertificateDer<'static>>,
+    truststore: Truststore,
     host_check: HostCheck,
     signatures: Signatures,
 }
@@ -136,18 +133,7 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match verify_java_exceptions(end_entity, &self.trusted, now, self.signatures.algorithms())?
-        {
-            Verdict::Accepted => {}
-            Verdict::NeedsChainVerification => verify_server_cert_signed_by_trust_anchor(
-                &ParsedCertificate::try_from(end_entity)?,
-                &self.roots,
-                intermediates,
-                now,
-                self.signatures.algorithms().all,
-            )?,
-        }
-
+        self.truststore.verify(end_entity, intermediates, Role::Server, now)?;
         self.check_host(end_entity, server_name)?;
         Ok(ServerCertVerified::assertion())
     }

@@ -3,11 +3,13 @@
 //! The format is detected from the first bytes, because Java also reads a PKCS12 file that is
 //! configured as JKS. The caller reads the file, and the verifier decides what to trust.
 
+mod ec;
 mod encrypted;
 mod jks;
 mod pem;
 mod pkcs12;
 
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::certificate::{Certificate, chain_of};
@@ -124,6 +126,8 @@ fn open(
         jks::read(bytes, passwords, purpose)
     } else if bytes.starts_with(&[DER_SEQUENCE]) {
         pkcs12::read(bytes, passwords)
+    } else if matches!(bytes, [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [b'-', 0, ..] | [0, b'-', ..]) {
+        Err(KeystoreError::Damaged("it is UTF-16 text; save it as UTF-8"))
     } else if let Ok(text) = std::str::from_utf8(bytes) {
         pem::read(text, passwords, purpose)
     } else {
@@ -134,13 +138,19 @@ fn open(
 /// Reads a keystore's private key and its certificate chain, which may be stored in any order.
 pub fn read_key(bytes: &[u8], passwords: Passwords<'_>) -> Result<KeyMaterial, KeystoreError> {
     let contents = open(bytes, passwords, Purpose::Key)?;
-    let key = contents.key.ok_or(KeystoreError::NoKey)?;
+    let mut key = contents.key.ok_or(KeystoreError::NoKey)?;
     if contents.certificates.is_empty() {
         return Err(KeystoreError::NoCertificate);
     }
 
-    let signing = rustls::crypto::ring::sign::any_supported_type(&key)
-        .map_err(|error| KeystoreError::Unusable(error.to_string()))?;
+    if any_supported_type(&key).is_err() {
+        key = ec::with_public_key(&key, &contents.certificates).unwrap_or(key);
+    }
+    let signing = any_supported_type(&key).map_err(|_| {
+        let reason = "it is not a valid RSA key of 2048 to 4096 bits, P-256 or P-384 key of a \
+                      certificate in the store, or Ed25519 key";
+        KeystoreError::Unusable(reason.to_owned())
+    })?;
     let public = signing.public_key().ok_or(KeystoreError::KeyMismatch)?;
     let chain = chain_of(&public, &contents.certificates).ok_or(KeystoreError::KeyMismatch)?;
     Ok(KeyMaterial { key, chain })

@@ -20,6 +20,7 @@ pub mod keystore;
 pub mod make;
 mod name;
 mod records;
+mod refusal;
 mod rules;
 mod session;
 mod verifier;

@@ -20,10 +20,11 @@ use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, UnbufferedConnectionCommon, UnbufferedStatus,
 };
-use rustls::{CertificateError, ClientConfig, Error, ProtocolVersion, ServerConfig};
+use rustls::{ClientConfig, Error, ProtocolVersion, ServerConfig};
 
 use crate::acceptor::suite_name;
 use crate::records::Records;
+use crate::refusal;
 
 /// The lifecycle phase of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,29 +49,44 @@ impl Failure {
 
     /// Describes the failure for either side. `Display` takes the peer for a client.
     pub fn reason(&self) -> String {
-        let cause = if self.0 == CertificateError::UnknownIssuer.into() {
-            "its CA is not in the trust store"
-        } else if self.0 == CertificateError::BadSignature.into() {
-            "its signature does not match, probably because it is from another CA with the same \
-             name as a trusted one"
-        } else {
-            return self.0.to_string();
-        };
-        format!("invalid peer certificate: {cause}")
+        let Error::InvalidCertificate(error) = &self.0 else { return self.0.to_string() };
+        format!("invalid peer certificate: {}", refusal::explain(error))
     }
 }
 
 impl std::fmt::Display for Failure {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a library's enum, which may grow")]
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        use rustls::{AlertDescription as Alert, InvalidMessage};
+        use rustls::{AlertDescription as Alert, InvalidMessage, PeerIncompatible as Peer};
         match &self.0 {
             Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
                 f.write_str("the client does not use TLS: check its security.protocol")
             }
-            Error::NoCertificatesPresented => {
-                f.write_str("the client has no certificate, and ssl.client.auth is required")
-            }
+            // A client withholds its certificate if the broker cannot verify that kind of key.
+            Error::NoCertificatesPresented => f.write_str(
+                "the client sent no certificate, and ssl.client.auth is required: give it one \
+                 from a trusted CA, with an RSA, P-256, P-384 or Ed25519 key (not P-521 or DSA)",
+            ),
+            Error::PeerIncompatible(Peer::NoCipherSuitesInCommon | Peer::NoKxGroupsInCommon) => f
+                .write_str(
+                    "the client offers no usable cipher suite or curve, and CBC is not supported: \
+                     enable ECDHE on X25519, P-256 or P-384 with AES-GCM or ChaCha20 in the \
+                     client, and check ssl.cipher.suites",
+                ),
+            // A client of TLS 1.1 or older sends no signature algorithms.
+            Error::PeerIncompatible(
+                Peer::SignatureAlgorithmsExtensionRequired
+                | Peer::SupportedVersionsExtensionRequired
+                | Peer::Tls12NotOffered
+                | Peer::Tls12NotOfferedOrEnabled,
+            ) => f.write_str(
+                "the client offers no enabled version of TLS: enable TLS 1.2 or 1.3 in the \
+                 client, and check ssl.enabled.protocols",
+            ),
+            Error::PeerIncompatible(Peer::NoSignatureSchemesInCommon) => f.write_str(
+                "the client accepts no signature of the broker's key, and SHA-1 is not \
+                 supported: update the client, or give the broker an RSA key",
+            ),
             Error::AlertReceived(Alert::UnknownCA | Alert::CertificateUnknown) => {
                 f.write_str("the client does not trust the certificate: check its truststore")
             }

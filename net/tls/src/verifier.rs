@@ -1,34 +1,33 @@
-//! Verifies client certificates in the same way as Java.
+//! Verifies the certificates of clients and servers, as nearly like Java as webpki allows.
 //!
-//! rustls does the verification, except for two cases that Java accepts and rustls rejects. One is
-//! a certificate that is itself in the truststore, whatever signed it. The other is an X.509 v1
-//! certificate, which the most common openssl recipe creates. A v1 certificate must be signed
+//! webpki, the library of rustls, verifies the chains. Two cases that Java accepts need no chain.
+//! One is a certificate that is itself in the truststore, whatever signed it. The other is an X.509
+//! v1 certificate, which the most common openssl recipe creates. A v1 certificate must be signed
 //! directly by a CA in the truststore. It has no CA flag, so it cannot act as an intermediate.
-
-use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
+use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage};
 use x509_parser::asn1_rs::{BitString, FromDer as _, Sequence};
+use x509_parser::public_key::PublicKey;
+use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::acceptor::AcceptorError;
 use crate::certificate::Certificate;
+use crate::refusal::{Refusal, of_webpki};
 
 /// Verifies client certificates against a truststore.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
-    /// The verifier for CA-signed certificates, or `None` if no CA is trusted.
-    by_authorities: Option<Arc<dyn ClientCertVerifier>>,
-    trusted: Vec<CertificateDer<'static>>,
+    truststore: Truststore,
     hints: Vec<DistinguishedName>,
     signatures: Signatures,
     is_required: bool,
@@ -37,7 +36,7 @@ pub(crate) struct ClientVerifier {
 impl ClientVerifier {
     pub(crate) fn new(
         trusted: &[CertificateDer<'static>],
-        provider: &Arc<CryptoProvider>,
+        provider: &CryptoProvider,
         is_required: bool,
     ) -> Result<Self, AcceptorError> {
         // These names are sent to a client, so that it can choose its certificate.
@@ -46,19 +45,8 @@ impl ClientVerifier {
             return Err(AcceptorError::EmptyTruststore);
         }
 
-        let authorities = root_store(&authorities(trusted));
-        let by_authorities = if authorities.is_empty() {
-            None
-        } else {
-            let roots = Arc::new(authorities);
-            let built =
-                WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build();
-            Some(built.map_err(|error| AcceptorError::Other(error.to_string()))?)
-        };
-
         Ok(Self {
-            by_authorities,
-            trusted: trusted.to_vec(),
+            truststore: Truststore::new(trusted, provider),
             hints,
             signatures: Signatures(provider.signature_verification_algorithms),
             is_required,
@@ -67,7 +55,7 @@ impl ClientVerifier {
 }
 
 /// Builds a rustls root store, skipping certificates that rustls cannot parse.
-pub(crate) fn root_store(certificates: &[CertificateDer<'static>]) -> RootCertStore {
+fn root_store(certificates: &[CertificateDer<'static>]) -> RootCertStore {
     let mut root_store = RootCertStore::empty();
     root_store.add_parsable_certificates(certificates.iter().cloned());
     root_store
@@ -75,7 +63,7 @@ pub(crate) fn root_store(certificates: &[CertificateDer<'static>]) -> RootCertSt
 
 /// Returns the trusted certificates that are CAs. A directly trusted client certificate is
 /// excluded, because its owner could otherwise issue a certificate for any name.
-pub(crate) fn authorities(trusted: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
+fn authorities(trusted: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
     let may_sign = |der: &&CertificateDer<'static>| {
         Certificate::read(der).is_ok_and(|certificate| certificate.is_authority)
     };
@@ -97,15 +85,8 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verdict =
-            verify_java_exceptions(end_entity, &self.trusted, now, self.signatures.algorithms())?;
-        match (verdict, &self.by_authorities) {
-            (Verdict::Accepted, _) => Ok(ClientCertVerified::assertion()),
-            (Verdict::NeedsChainVerification, Some(inner)) => {
-                inner.verify_client_cert(end_entity, intermediates, now)
-            }
-            (Verdict::NeedsChainVerification, None) => Err(CertificateError::UnknownIssuer.into()),
-        }
+        self.truststore.verify(end_entity, intermediates, Role::Client, now)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -131,54 +112,131 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// The result of the checks that run before rustls verifies a certificate.
-pub(crate) enum Verdict {
-    /// The certificate is accepted.
-    Accepted,
-    /// The certificate needs normal verification by rustls.
-    NeedsChainVerification,
+/// The side of the connection that presents a certificate.
+#[derive(Clone, Copy)]
+pub(crate) enum Role {
+    Client,
+    Server,
 }
 
-/// Verifies the certificates that Java accepts but rustls would reject.
-pub(crate) fn verify_java_exceptions(
-    der: &CertificateDer<'_>,
-    trusted: &[CertificateDer<'static>],
-    now: UnixTime,
-    algorithms: &WebPkiSupportedAlgorithms,
-) -> Result<Verdict, Error> {
-    let certificate = Certificate::read(der).map_err(|_| CertificateError::BadEncoding)?;
-    let is_trusted_itself = trusted.iter().any(|other| other.as_ref() == der.as_ref());
-    if !is_trusted_itself && !certificate.is_v1 {
-        return Ok(Verdict::NeedsChainVerification);
+/// Like webpki's own rule, except that `anyExtendedKeyUsage` allows both roles, as in Java.
+impl ExtendedKeyUsageValidator for Role {
+    fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        const ANY: KeyPurposeId<'_> = KeyPurposeId::new(b"\x55\x1d\x25\x00");
+        let required = match self {
+            Self::Client => KeyUsage::client_auth(),
+            Self::Server => KeyUsage::server_auth(),
+        };
+
+        match required.validate(purposes) {
+            Err(webpki::Error::RequiredEkuNotFoundContext(context))
+                if context.present.contains(&ANY.to_decoded_oid()) =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+}
+
+/// The certificates against which peers are verified.
+#[derive(Debug)]
+pub(crate) struct Truststore {
+    trusted: Vec<CertificateDer<'static>>,
+    authorities: RootCertStore,
+    algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
+}
+
+impl Truststore {
+    pub(crate) fn new(trusted: &[CertificateDer<'static>], provider: &CryptoProvider) -> Self {
+        Self {
+            trusted: trusted.to_vec(),
+            authorities: root_store(&authorities(trusted)),
+            algorithms: provider.signature_verification_algorithms.all,
+        }
     }
 
-    let now_ms = i64::try_from(now.as_secs()).unwrap_or(i64::MAX).saturating_mul(1000);
-    if now_ms < certificate.not_before.0 {
-        return Err(CertificateError::NotValidYet.into());
-    }
-    if now_ms > certificate.not_after.0 {
-        return Err(CertificateError::Expired.into());
-    }
-    if is_trusted_itself {
-        return Ok(Verdict::Accepted);
+    /// Verifies a peer's certificate, except for its host name.
+    pub(crate) fn verify(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        role: Role,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let certificate = Certificate::read(der).map_err(|_| CertificateError::BadEncoding)?;
+        // The handshake's signature would fail later, with an error that does not name the cause.
+        if !self.supports_key(&certificate.public_key) {
+            return Err(Refusal::Key.into());
+        }
+
+        let is_trusted_itself = self.trusted.iter().any(|other| other.as_ref() == der.as_ref());
+        if !is_trusted_itself && !certificate.is_v1 {
+            let leaf = EndEntityCert::try_from(der).map_err(of_webpki)?;
+            let roots = &self.authorities.roots;
+            let path =
+                leaf.verify_for_usage(self.algorithms, roots, intermediates, now, role, None, None);
+            return path.map(drop).map_err(of_webpki);
+        }
+
+        let now_ms = i64::try_from(now.as_secs()).unwrap_or(i64::MAX).saturating_mul(1000);
+        if now_ms < certificate.not_before.0 {
+            return Err(CertificateError::NotValidYet.into());
+        }
+        if now_ms > certificate.not_after.0 {
+            return Err(CertificateError::Expired.into());
+        }
+        if is_trusted_itself { Ok(()) } else { self.verify_v1(der, &certificate, intermediates) }
     }
 
-    // What remains is a v1 certificate, which a trusted CA must have signed directly.
-    let issuers = trusted.iter().filter_map(|other| Certificate::read(other).ok());
-    let mut issuers =
-        issuers.filter(|other| other.is_authority && certificate.is_issued_by(other)).peekable();
-    if issuers.peek().is_none() {
-        return Err(CertificateError::UnknownIssuer.into());
+    /// Checks that a trusted CA has signed a v1 certificate directly.
+    fn verify_v1(
+        &self,
+        der: &CertificateDer<'_>,
+        certificate: &Certificate,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), Error> {
+        let issuers_in = |others: &[CertificateDer<'_>]| -> Vec<Certificate> {
+            let others = others.iter().filter_map(|other| Certificate::read(other).ok());
+            others.filter(|other| other.is_authority && certificate.is_issued_by(other)).collect()
+        };
+        let issuers = issuers_in(&self.trusted);
+        if issuers.is_empty() {
+            if issuers_in(intermediates).iter().any(|issuer| !issuer.is_self_issued()) {
+                return Err(Refusal::Version.into());
+            }
+            return Err(CertificateError::UnknownIssuer.into());
+        }
+
+        let parts = SignedParts::read(der).ok_or(CertificateError::BadEncoding)?;
+        let mut algorithms = self.algorithms.to_vec();
+        algorithms.retain(|algorithm| algorithm.signature_alg_id().as_ref() == parts.algorithm);
+        if algorithms.is_empty() {
+            return Err(Refusal::of_algorithm(&parts.algorithm).into());
+        }
+
+        let is_signed = issuers.iter().any(|issuer| {
+            algorithms.iter().any(|algorithm| {
+                is_valid(*algorithm, &issuer.public_key, &parts.signed, &parts.signature)
+            })
+        });
+        if is_signed { Ok(()) } else { Err(CertificateError::BadSignature.into()) }
     }
 
-    let parts = SignedParts::read(der).ok_or(CertificateError::BadEncoding)?;
-    let is_signed = issuers.any(|issuer| {
-        algorithms.all.iter().any(|algorithm| {
-            algorithm.signature_alg_id().as_ref() == parts.algorithm
-                && is_valid(*algorithm, &issuer.public_key, &parts.signed, &parts.signature)
-        })
-    });
-    if is_signed { Ok(Verdict::Accepted) } else { Err(CertificateError::BadSignature.into()) }
+    /// Whether signatures of `key`, a SubjectPublicKeyInfo, can be verified.
+    fn supports_key(&self, key: &[u8]) -> bool {
+        if let Ok((_, info)) = SubjectPublicKeyInfo::from_der(key)
+            && let Ok(PublicKey::RSA(rsa)) = info.parsed()
+        {
+            let bytes = rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
+            return (2048..=8192).contains(&(bytes * 8));
+        }
+
+        let Ok((_, info)) = Sequence::from_der(key) else { return false };
+        let Ok((_, kind)) = Sequence::from_der(&info.content) else { return false };
+        let mut kinds = self.algorithms.iter().map(|algorithm| algorithm.public_key_alg_id());
+        kinds.any(|supported| supported.as_ref() == kind.content.as_ref())
+    }
 }
 
 /// The rustls function that verifies a handshake signature in one TLS version.
@@ -194,10 +252,6 @@ type Verify = fn(
 pub(crate) struct Signatures(pub(crate) WebPkiSupportedAlgorithms);
 
 impl Signatures {
-    pub(crate) const fn algorithms(&self) -> &WebPkiSupportedAlgorithms {
-        &self.0
-    }
-
     pub(crate) fn schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_schemes()
     }
@@ -220,7 +274,8 @@ impl Signatures {
         self.check(verify_tls13_signature, message, certificate, signed)
     }
 
-    /// Verifies a handshake signature. rustls does this except for X.509 v1 certificates.
+    /// Verifies a handshake signature. rustls does this unless it cannot parse the certificate,
+    /// which is then a v1 certificate or itself in the truststore.
     fn check(
         &self,
         verify: Verify,
@@ -228,11 +283,11 @@ impl Signatures {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let certificate = Certificate::read(der).map_err(|_| CertificateError::BadEncoding)?;
-        if !certificate.is_v1 {
+        if EndEntityCert::try_from(der).is_ok() {
             return verify(message, der, signed, &self.0);
         }
 
+        let certificate = Certificate::read(der).map_err(|_| CertificateError::BadEncoding)?;
         let scheme = self.0.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
         let mut algorithms = scheme.map(|(_, algorithms)| algorithms.iter()).into_iter().flatten();
         let key = &certificate.public_key;

@@ -47,6 +47,13 @@ for kind in PKCS12:p12 JKS:jks; do
         -keystore "trust.${kind#*:}"
 done
 
+# keytool's own EC keys, which lack the public key.
+for store in 256:JKS:jks 384:PKCS12:p12; do
+    IFS=: read -r bits kind suffix <<<"$store"
+    run keytool -genkeypair -keyalg EC -groupname "secp${bits}r1" -dname CN=localhost -validity $days \
+        -storetype "$kind" -storepass changeit -keypass changeit -keystore "keytool-ec.$suffix"
+done
+
 # What the commonest recipe makes: a client's certificate of the first version, signed by the authority.
 run openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout v1-key.pem -out v1.csr \
     -subj '/C=DE/ST=Bavaria/L=Munich/O=Example, Inc./OU=Data+OU=Team/CN=Client One/emailAddress=one@example.org'
@@ -57,3 +64,4 @@ cat v1-key.pem v1.pem >v1-client.pem
 run openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days $days -keyout names-key.pem \
     -out names.pem -utf8 -subj '/CN= #a=b;c"d\\e<f>, /OU=Zoë/OU=#x/DC=x/UID=u/GN=Jo/street= /O=a\+b'
 rm -f names-key.pem ./*.csr ./*.srl encrypted-key.pem chain.pem middle-key.pem v1-key.pem v1.pem server.pem middle.pem
+clients/make.sh

@@ -46,6 +46,13 @@ fn every_kind_of_keystore_gives_the_same_key_and_its_chain_in_order() {
 }
 
 #[test]
+fn ec_keys_that_keytool_generates_are_read() {
+    for stored in [store!("keytool-ec.jks"), store!("keytool-ec.p12")] {
+        assert_eq!(subjects(stored, CHANGEIT), ["CN=localhost"]);
+    }
+}
+
+#[test]
 fn each_keystore_problem_has_its_own_error() {
     let wrong = Passwords { store: Some("changeme"), key: Some("changeme") };
     let none = Passwords::default();
@@ -181,4 +188,16 @@ fn a_keystore_used_as_truststore_trusts_the_certificate_of_its_key_but_not_the_i
         read_trusted(store!("encrypted.pem"), Passwords::default()).as_deref(),
         Ok(&chain[..2])
     );
+}
+
+#[test]
+fn pem_may_have_any_line_ends_and_utf_16_is_named() {
+    let pem = format!("\u{feff}{}", include_str!("../../testdata/all.pem"));
+    for line_end in ["\r", "\r\n"] {
+        assert!(read_key(pem.replace('\n', line_end).as_bytes(), Passwords::default()).is_ok());
+    }
+
+    let utf16: Vec<u8> = pem.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let error = read_trusted(&utf16, Passwords::default()).expect_err("it is not UTF-8");
+    assert!(error.to_string().contains("UTF-16"), "{error}");
 }

@@ -11,6 +11,7 @@ use millrace_tls::{
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 /// 2027-06-01.
@@ -313,6 +314,88 @@ fn only_trusted_client_certificates_are_accepted() {
             assert_eq!(handshake(None).is_err(), is_required, "{version:?}");
         }
     }
+}
+
+/// Returns a chain from `testdata/clients`, with the key that its script uses by default.
+fn shipper(name: &str) -> KeyMaterial {
+    let path = format!("{}/testdata/clients/{name}.pem", env!("CARGO_MANIFEST_DIR"));
+    let chain = CertificateDer::pem_file_iter(path).expect("a file");
+    KeyMaterial { chain: chain.map(|der| der.expect("a certificate")).collect(), ..server() }
+}
+
+/// Returns the results of a handshake with each version of TLS.
+fn log_in(trusted: &[CertificateDer<'static>], identity: &KeyMaterial) -> [Result<(), String>; 2] {
+    let acceptor = acceptor(trusted, ClientAuth::Required);
+    [&rustls::version::TLS13, &rustls::version::TLS12]
+        .map(|version| Pair::new(&acceptor, client(version, Some(identity.clone())), 1 << 20).run())
+}
+
+#[test]
+fn certificate_for_any_usage_is_accepted_from_a_trusted_ca() {
+    let identity = shipper("any-usage");
+    let other_ca = issue("other", None, IsCa::Ca(BasicConstraints::Unconstrained)).chain;
+
+    assert_eq!(log_in(&root(), &identity), [Ok(()), Ok(())]);
+    for result in log_in(&other_ca, &identity) {
+        assert!(result.expect_err("the CA is unknown").contains("not in the trust store"));
+    }
+}
+
+#[test]
+fn refused_certificates_are_explained() {
+    for (name, cause) in [
+        ("server-usage", "with clientAuth"),
+        ("sha-1", "SHA-1"),
+        ("version-1-sha-1", "SHA-1"),
+        ("ecdsa-sha-512", "ECDSA with SHA-512"),
+        ("rsa-1024", "RSA of 2048"),
+        ("p-521", "P-256 or P-384"),
+        ("marked-as-ca", "CA:FALSE"),
+        ("critical-policy", "critical extension"),
+        ("below-critical-policy", "critical extension"),
+        ("version-1-below-intermediate", "version 1 certificate below an intermediate"),
+    ] {
+        for result in log_in(&root(), &shipper(name)) {
+            let error = result.expect_err(name);
+            assert!(error.contains(cause), "{name}: {error}");
+        }
+    }
+}
+
+/// The messages of these refusals recommend the truststore. Position 1 is the intermediate CA.
+#[test]
+fn truststore_admits_what_webpki_cannot_verify_but_only_with_the_key() {
+    for (name, position) in [
+        ("ecdsa-sha-512", 0),
+        ("critical-policy", 0),
+        ("below-critical-policy", 1),
+        ("version-1-below-intermediate", 1),
+    ] {
+        let identity = shipper(name);
+        let trusted = [identity.chain[position].clone()];
+        assert_eq!(log_in(&trusted, &identity), [Ok(()), Ok(())], "{name}");
+
+        let other_key = KeyMaterial { chain: identity.chain, ..issue(name, None, IsCa::NoCa) };
+        assert!(log_in(&trusted, &other_key).iter().all(Result::is_err), "{name}");
+    }
+}
+
+#[test]
+fn client_with_only_cbc_suites_is_refused_with_the_remedy() {
+    const TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256: [u8; 2] = [0xC0, 0x27];
+    const SESSION_ID_POSITION: usize = 43;
+    let mut hello = Vec::new();
+    client(&rustls::version::TLS12, None).write_tls(&mut hello).expect("a ClientHello");
+
+    // The suites follow the session id. Both begin with their length.
+    let list = SESSION_ID_POSITION + 1 + usize::from(hello[SESSION_ID_POSITION]);
+    let bytes = usize::from(hello[list + 1]);
+    hello[list + 2..][..bytes].as_chunks_mut().0.fill(TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256);
+    let mut session = acceptor(&[], ClientAuth::None).session().expect("a session");
+    let result = session.process(&mut hello, &mut |_| (), &mut Vec::new());
+
+    let error = result.expect_err("no suite is common").to_string();
+    assert!(error.contains("CBC is not supported") && error.contains("AES-GCM"), "{error}");
 }
 
 /// A client whose own certificate is in the truststore could otherwise impersonate any principal.

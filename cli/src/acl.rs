@@ -311,6 +311,10 @@ impl Remove {
             check_acl_result(&self.user, result.error_code, result.error_message.as_deref())?;
             count += result.matching_acls.len();
         }
+        if count == 0 {
+            return Err(CliError::refused(format!("no ACL entry of {} matches", self.user))
+                .hint("see `millrace acl list`; entries that deny need --deny"));
+        }
 
         let text = format!("removed {count} ACL entries of {}", self.user);
         let value = json!({ "principal": principal(&self.user), "removed": count });

@@ -125,6 +125,10 @@ impl Resource {
         Self { kind: ResourceType::Broker, name: id.to_string() }
     }
 
+    pub(crate) fn group(name: &str) -> Self {
+        Self { kind: ResourceType::Group, name: name.to_owned() }
+    }
+
     pub(crate) fn topic_name(&self) -> Option<&str> {
         (self.kind == ResourceType::Topic).then_some(self.name.as_str())
     }

@@ -47,7 +47,7 @@ Examples:
   millrace consume logs --from 2026-01-31T12:00:00Z -n 100
   millrace consume logs --time-from -1h --time-until -30m    select by each record's own time
   millrace consume logs --grep '(?i)timeout' --format '{time} {value}\\n'
-  millrace consume orders --isolation read_committed    skip aborted transactions
+  millrace consume orders --isolation read_uncommitted    also print aborted and open transactions
   millrace consume logs audit --group archive    continue where the group stopped, and commit
   millrace consume --regex 'logs-.*' --format '{topic}: {value}\\n'
   millrace consume jobs --share workers          take records from a queue, with other workers
@@ -59,7 +59,7 @@ pub struct Consume {
     /// The topic names.
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Treat the names as regular expressions, which are matched against whole topic names once, at the start.
+    /// Treat the names as Java regular expressions, which are matched against whole topic names once, at the start.
     #[arg(long)]
     regex: bool,
     /// Join this consumer group, and commit the offsets of printed records. --from then applies only to
@@ -89,7 +89,7 @@ pub struct Consume {
     /// {time} {key} {value} {headers}, \n, \t.
     #[arg(long, value_name = "TEXT", default_value = "{value}\\n")]
     format: String,
-    /// The isolation level; overrides the isolation.level property [default: read_uncommitted].
+    /// The isolation level; overrides the isolation.level property [default: read_committed].
     #[arg(long, alias = "isolation-level", value_enum, value_name = "LEVEL", ignore_case = true)]
     isolation: Option<Isolation>,
     /// Join this share group, and accept each record after printing it. Runs until --max or a signal.

@@ -12,6 +12,7 @@ use tempfile::NamedTempFile;
 use crate::error::CliError;
 
 /// Reads a file, or standard input for `-`. The text may have a byte-order mark or be UTF-16.
+/// Lines may end in CR or CR LF, and are returned with LF.
 pub(crate) fn read_text(path: &Path) -> Result<String, CliError> {
     read_with(path, decode)
 }
@@ -29,7 +30,8 @@ fn read_with(
 
     let unreadable = |reason: String| CliError::usage(format!("{}: {reason}", path.display()));
     let bytes = bytes.map_err(|error| unreadable(error.to_string()))?;
-    decode(&bytes).map_err(|error| unreadable(error.to_string()))
+    let text = decode(&bytes).map_err(|error| unreadable(error.to_string()))?;
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Returns the first line of a password file. A guessed encoding would silently change the password.

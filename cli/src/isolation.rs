@@ -26,10 +26,10 @@ pub(crate) enum Isolation {
 }
 
 impl Isolation {
-    /// Returns the level that `isolation.level` sets. Kafka's default is `read_uncommitted`.
+    /// Returns the level that `isolation.level` sets. The default is `read_committed`, as in kcat.
     pub(crate) fn of(properties: &Properties) -> Result<Self, CliError> {
         let Some(name) = properties.text("isolation.level") else {
-            return Ok(Self::ReadUncommitted);
+            return Ok(Self::ReadCommitted);
         };
         let ignores_case = true;
         Self::from_str(name, ignores_case).map_err(|_| {

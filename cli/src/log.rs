@@ -3,6 +3,7 @@
 //! Only `decompress` writes. The others hold one batch or block in memory at a time, and can read
 //! the files of a running broker, whose last batch may then be incomplete.
 
+mod aborted;
 mod decompress;
 mod files;
 mod missing;
@@ -18,6 +19,7 @@ use serde_json::{Value, json};
 use super::consume::{DECOMPRESSED_BYTES_MAX, record_json};
 use super::error::CliError;
 use super::output::{self, Output, grouped, table};
+use aborted::AbortedTransactions;
 use files::{Directory, directories};
 use segment::{SegmentReader, Step, base_of};
 
@@ -44,6 +46,9 @@ pub struct Dump {
     /// Print the records instead of the batches.
     #[arg(short, long)]
     records: bool,
+    /// With --records, also print the records of aborted transactions.
+    #[arg(long, requires = "records")]
+    aborted: bool,
     /// Start at the first batch (with --records, the first record) at or after this offset.
     #[arg(long, value_name = "OFFSET", default_value_t = 0)]
     from: i64,
@@ -96,12 +101,17 @@ impl Dump {
     fn run(self) -> Result<(), CliError> {
         let mut damage = Vec::new();
         for directory in directories(&self.path)? {
+            let omitted = if self.records && !self.aborted {
+                AbortedTransactions::read(&directory.path)?
+            } else {
+                AbortedTransactions::default()
+            };
             let mut remaining = self.max.unwrap_or(u64::MAX);
             for (index, path) in directory.segments.iter().enumerate() {
                 // A segment's records end where the next segment begins.
                 let next = directory.segments.get(index + 1).map(|next| base_of(next));
                 if remaining > 0 && next.is_none_or(|next| next > self.from) {
-                    self.dump_segment(path, &mut remaining, &mut damage)?;
+                    self.dump_segment(path, &omitted, &mut remaining, &mut damage)?;
                 }
             }
         }
@@ -119,6 +129,7 @@ impl Dump {
     fn dump_segment(
         &self,
         path: &Path,
+        omitted: &AbortedTransactions,
         remaining: &mut u64,
         damage: &mut Vec<String>,
     ) -> Result<(), CliError> {
@@ -129,6 +140,7 @@ impl Dump {
         }
 
         let mut rows: Vec<Vec<Value>> = Vec::new();
+        let mut has_omitted = false;
         while *remaining > 0 {
             let (position, view) = match reader.next()? {
                 Step::Batch { position, view } => (position, view),
@@ -150,6 +162,10 @@ impl Dump {
             if view.header.last_offset().0 < self.from {
                 continue;
             }
+            if omitted.contains(&view) {
+                has_omitted = true;
+                continue;
+            }
 
             *remaining -= 1;
             if self.records {
@@ -163,6 +179,13 @@ impl Dump {
             if self.json || rows.len() >= ROWS_MAX {
                 print_rows(out, &mut rows)?;
             }
+        }
+
+        if has_omitted {
+            output::warn(&format!(
+                "{}: the records of aborted transactions are omitted; --aborted prints them",
+                path.display()
+            ));
         }
         print_rows(out, &mut rows)
     }

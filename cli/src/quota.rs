@@ -155,16 +155,31 @@ impl Entity {
                 .hint(format!("its quotas are {}", self.keys().join(", "))));
         }
 
-        let rows = ops
+        let rows: Vec<_> = ops
             .iter()
             .map(|op| self.names().row(&op.key, if op.remove { None } else { Some(op.value) }))
             .collect();
+
+        // The broker reports success for a quota that does not exist. The request is sent even so,
+        // because this broker's list may lag.
+        let mut cluster = common.connect()?;
+        let is_changed = |stored: &Value| {
+            let fields = ["user", "client_id", "ip", "quota"];
+            rows.iter().any(|row| fields.iter().all(|field| row[field] == stored[field]))
+        };
+        let deletes_nothing =
+            ops.iter().all(|op| op.remove) && !list(&mut cluster)?.iter().any(is_changed);
+
         let request = AlterClientQuotasRequest {
             entries: vec![EntryData { entity, ops }],
             validate_only: false,
         };
-        for entry in common.connect()?.bootstrap.call(&request)?.entries {
+        for entry in cluster.bootstrap.call(&request)?.entries {
             check("quotas", entry.error_code, entry.error_message.as_deref())?;
+        }
+        if deletes_nothing {
+            return Err(CliError::refused("this entity has no such quota")
+                .hint("see `millrace quota list`"));
         }
         common.output().list(rows, "no quotas")
     }

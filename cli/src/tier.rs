@@ -328,6 +328,11 @@ fn download(selection: &Selection, root: &Path) -> Result<(), CliError> {
         ));
         prefix.tier.is_some() && id.is_ok_and(|id| id == prefix.partition.topic)
     });
+    let is_absent = |name: &&String| !partitions.iter().any(|(topic, _)| **topic == ***name);
+    if let Some(name) = selection.topics.iter().find(is_absent) {
+        let root = root.display();
+        return Err(CliError::refused(format!("{root} has no tiered partition of {name}")));
+    }
 
     let mut jobs = Vec::new();
     let mut rows = Vec::new();

@@ -1,6 +1,7 @@
 //! Finds where `consume` starts and ends in each partition.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use millrace_net::messages::metadata::MetadataResponseTopic;
 
@@ -15,6 +16,8 @@ use crate::start::Start;
 /// After this many consecutive empty responses, the partition counts as fully read. The remaining
 /// offsets were compacted away or held transaction markers.
 const EMPTY_RESPONSES_MAX: u32 = 2;
+/// `--follow` reports an open transaction that has held back records for this long.
+const BLOCKED_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The read position and the end of one partition.
 #[derive(Clone, Copy, Debug)]
@@ -25,12 +28,25 @@ pub(super) struct Position {
     pub end: Option<i64>,
     /// The number of consecutive empty responses before the end was reached.
     empty_responses: u32,
+    blocked: Blocked,
+}
+
+/// Whether the next record is held back by an open transaction.
+#[derive(Clone, Copy, Debug)]
+enum Blocked {
+    No,
+    Since(Instant),
+    Reported,
 }
 
 impl Position {
+    const fn new(leader: i32, next: i64, end: Option<i64>) -> Self {
+        Self { leader, next, end, empty_responses: 0, blocked: Blocked::No }
+    }
+
     /// Returns the position in a partition that was added during `--follow`.
     pub(super) const fn of_added(leader: i32) -> Self {
-        Self { leader, next: 0, end: None, empty_responses: 0 }
+        Self::new(leader, 0, None)
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -48,13 +64,29 @@ impl Position {
             self.next = end;
         }
     }
+
+    /// Returns true once for each long wait behind an open transaction. Short ones are normal.
+    pub(super) fn is_wait_overdue(&mut self, readable_end: i64, high_watermark: i64) -> bool {
+        match self.blocked {
+            _ if !(readable_end..high_watermark).contains(&self.next) => self.blocked = Blocked::No,
+            Blocked::No => self.blocked = Blocked::Since(Instant::now()),
+            Blocked::Since(start) if start.elapsed() > BLOCKED_TIME_MAX => {
+                self.blocked = Blocked::Reported;
+                return true;
+            }
+            Blocked::Since(_) | Blocked::Reported => {}
+        }
+        false
+    }
 }
 
 /// What `--from` and `--until` select in some partitions of a topic.
 pub(super) struct Range {
     pub positions: BTreeMap<i32, Position>,
-    /// The current end offsets.
+    /// The current end offsets at the isolation level.
     pub ends: BTreeMap<i32, i64>,
+    /// The end offsets including open transactions.
+    pub high_watermarks: BTreeMap<i32, i64>,
     /// The error of a partition that is left out.
     pub unavailable: Option<CliError>,
 }
@@ -68,9 +100,22 @@ impl Range {
         wanted: &[i32],
         isolation: Isolation,
     ) -> Result<Self, CliError> {
-        let (ends, unavailable) = ends(options, cluster, topic, wanted, isolation)?;
+        let (mut high_watermarks, unavailable) = available_offsets(cluster, topic, wanted, LATEST)?;
+        let (ends, unavailable) = match isolation {
+            Isolation::ReadUncommitted => (high_watermarks.clone(), unavailable),
+            Isolation::ReadCommitted => visible_offsets(cluster, topic, wanted, LATEST, isolation)?,
+        };
         let mut starts = options.from.resolve(cluster, topic, &ends)?;
         let limits = options.until.resolve(cluster, topic, &ends)?;
+
+        for (&index, &end) in &ends {
+            // The high watermark was requested first, so it may be older than `end`.
+            let high_watermark = high_watermarks.entry(index).or_insert(end);
+            *high_watermark = end.max(*high_watermark);
+            if !options.follow && *high_watermark > end && limits[&index] >= end {
+                warn_of_open_transaction(topic.name.as_deref().unwrap_or_default(), index, end);
+            }
+        }
 
         // No record before the first one that has reached this time passes the filter.
         if let Some(ms) = options.filter.time_from {
@@ -97,35 +142,17 @@ impl Range {
             let index = partition.partition_index;
             let next = *starts.get(&index)?;
             let end = if options.follow { None } else { Some(ends[&index].min(limits[&index])) };
-            Some((index, Position { leader: partition.leader_id, next, end, empty_responses: 0 }))
+            Some((index, Position::new(partition.leader_id, next, end)))
         });
-        Ok(Self { positions: positions.collect(), ends, unavailable })
+        Ok(Self { positions: positions.collect(), ends, high_watermarks, unavailable })
     }
 }
 
-/// Returns the end offsets at the isolation level. Warns if an open transaction hides records.
-fn ends(
-    options: &Consume,
-    cluster: &mut Cluster,
-    topic: &MetadataResponseTopic,
-    wanted: &[i32],
-    isolation: Isolation,
-) -> Result<(BTreeMap<i32, i64>, Option<CliError>), CliError> {
-    let (high_watermarks, unavailable) = available_offsets(cluster, topic, wanted, LATEST)?;
-    if isolation == Isolation::ReadUncommitted {
-        return Ok((high_watermarks, unavailable));
-    }
-
-    let (stable, unavailable) = visible_offsets(cluster, topic, wanted, LATEST, isolation)?;
-    for (index, end) in &stable {
-        if !options.follow && high_watermarks.get(index).is_some_and(|high| high > end) {
-            output::warn(&format!(
-                "{} partition {index} is read up to offset {end}, where an open transaction begins",
-                topic.name.as_deref().unwrap_or_default()
-            ));
-        }
-    }
-    Ok((stable, unavailable))
+pub(super) fn warn_of_open_transaction(topic: &str, index: i32, offset: i64) {
+    output::warn(&format!(
+        "{topic} partition {index} is read up to offset {offset}, where an open transaction begins; \
+         --isolation read_uncommitted prints the later records too"
+    ));
 }
 
 #[cfg(test)]
@@ -135,7 +162,7 @@ mod tests {
     #[test]
     fn consecutive_empty_responses_end_a_partition() {
         // The last records are compacted away, or the log ends in markers.
-        let mut position = Position { leader: 1, next: 5, end: Some(9), empty_responses: 0 };
+        let mut position = Position::new(1, 5, Some(9));
         position.on_response(true, 9);
         position.on_response(false, 9);
         position.on_response(true, 9);

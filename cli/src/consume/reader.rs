@@ -15,7 +15,7 @@ use millrace_net::messages::metadata::MetadataResponseTopic;
 
 use super::format::{format_record, record_json};
 use super::group::Membership;
-use super::position::{Position, Range};
+use super::position::{Position, Range, warn_of_open_transaction};
 use super::{Consume, DECOMPRESSED_BYTES_MAX, WAIT_MS};
 use crate::cluster::{Cluster, check_topic};
 use crate::error::{CliError, check};
@@ -251,8 +251,9 @@ impl<'a> Reader<'a> {
             let end = range.ends[&index];
             if let Some(&offset) = committed.get(&index) {
                 position.next = offset;
-                // With read_committed, `end` is the last stable offset, which a commit may exceed.
-                if offset > end && self.isolation == Isolation::ReadUncommitted {
+                // A commit may exceed the last stable offset, but not the high watermark.
+                let end = range.high_watermarks[&index];
+                if offset > end {
                     return Err(CliError::refused(format!(
                             "{name} partition {index} ends at offset {end}, but the group has committed {offset}"
                         ))
@@ -383,6 +384,10 @@ impl<'a> Reader<'a> {
             Isolation::ReadCommitted => partition.last_stable_offset,
         };
         position.on_response(is_empty, readable_end);
+        let (name, index) = key;
+        if position.is_wait_overdue(readable_end, partition.high_watermark) {
+            warn_of_open_transaction(name, index, readable_end);
+        }
 
         let next = position.next;
         let code = partition.error_code;
@@ -390,7 +395,6 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
 
-        let (name, index) = key;
         let checked = check(format_args!("{name} partition {index} offset {next}"), code, None);
         match checked.and_then(|()| self.print_batches(key, partition)) {
             Err(error) if error.is_damage() || code == ErrorCode::CorruptMessage.code() => {

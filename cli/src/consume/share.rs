@@ -15,6 +15,7 @@ use millrace_wire::{PartitionId, Uuid};
 use super::format::{format_record, record_json};
 use super::{Consume, DECOMPRESSED_BYTES_MAX, WAIT_MS, watch_signals};
 use crate::cluster::Cluster;
+use crate::config::{self, Resource};
 use crate::error::{CliError, check};
 use crate::group::coordinator;
 use crate::outage::Outage;
@@ -39,12 +40,15 @@ struct Worker<'a> {
     empty_fetches: usize,
     /// The number of records that may still be printed.
     remaining: u64,
+    /// The warning for the first batch of a transaction.
+    isolation_warning: Option<String>,
 }
 
 /// Consumes until `--max` is reached or a signal arrives.
 pub(super) fn run(options: &Consume, group: &str, mut cluster: Cluster) -> Result<(), CliError> {
     // This fails early if a topic does not exist.
     options.topics.iter().try_for_each(|name| cluster.topic(name, Cluster::NO_CREATE).map(drop))?;
+    let isolation_warning = isolation_warning(&mut cluster, group);
     let is_stopped = watch_signals()?;
     let mut worker = Worker {
         options,
@@ -56,6 +60,7 @@ pub(super) fn run(options: &Consume, group: &str, mut cluster: Cluster) -> Resul
         sessions: BTreeMap::new(),
         empty_fetches: 0,
         remaining: options.max.unwrap_or(u64::MAX),
+        isolation_warning,
     };
 
     let mut outage = Outage::default();
@@ -78,6 +83,22 @@ pub(super) fn run(options: &Consume, group: &str, mut cluster: Cluster) -> Resul
         let _ = client.call(&worker.member.leave_request());
     }
     result
+}
+
+/// Returns a warning unless the group is known to omit aborted records. A member cannot omit them
+/// itself, because a share fetch does not list the aborted transactions.
+fn isolation_warning(cluster: &mut Cluster, group: &str) -> Option<String> {
+    const LEVEL: &str = "share.isolation.level";
+    let settings = config::describe(cluster, &Resource::group(group), Some(vec![LEVEL.to_owned()]));
+    let mut values = settings.iter().flatten().filter_map(|setting| setting.value.as_deref());
+    if values.any(|value| value.eq_ignore_ascii_case("read_committed")) {
+        return None;
+    }
+
+    Some(format!(
+        "records of aborted transactions may be printed; to omit them, run `millrace config set \
+         --group {group} {LEVEL}=read_committed`"
+    ))
 }
 
 impl Worker<'_> {
@@ -207,6 +228,11 @@ impl Worker<'_> {
                 OpenBatch::open(&view, DECOMPRESSED_BYTES_MAX).map_err(|error| damaged(&error))?;
             if view.header.is_control() {
                 continue;
+            }
+            if view.header.is_transactional()
+                && let Some(warning) = self.isolation_warning.take()
+            {
+                output::warn(&warning);
             }
 
             for record in open.records() {

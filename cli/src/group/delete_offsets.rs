@@ -9,7 +9,7 @@ use millrace_net::messages::offset_delete::{
 };
 use serde_json::json;
 
-use super::{coordinator, is_share_group};
+use super::{coordinator, is_share_group, stored_offsets};
 use crate::Common;
 use crate::error::{CliError, check};
 use crate::selector::{SELECTOR, Selector, indexes};
@@ -38,8 +38,13 @@ impl DeleteOffsets {
         let subject = format!("offsets of topic {name} in group {group_id}");
         let value = json!({ "group": group_id, "topic": name, "partitions": indexes });
 
+        // The broker reports success for offsets that do not exist, but its other errors come first.
+        let stored = stored_offsets(&mut cluster, &group_id)?.remove(&name).unwrap_or_default();
+        let deletes_nothing = !indexes.iter().any(|index| stored.contains_key(index));
+
         let node = coordinator(&mut cluster, &group_id)?;
-        if is_share_group(&mut cluster, node, &group_id)? {
+        let is_share = is_share_group(&mut cluster, node, &group_id)?;
+        if is_share {
             if !self.topic.partitions.is_empty() {
                 return Err(CliError::refused(
                     "a share group's offsets can be deleted only for a whole topic",
@@ -64,6 +69,11 @@ impl DeleteOffsets {
             }
         }
 
+        // A share group has state for partitions that have no start offset yet.
+        if deletes_nothing && !is_share {
+            return Err(CliError::refused(format!("there are no {subject}"))
+                .hint("see `millrace group describe`"));
+        }
         self.common.output().json_or_text(&value, &format!("deleted the {subject}"))
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use millrace_client::group::GroupMember;
@@ -192,8 +192,14 @@ impl Reset {
         group_partitions: PartitionsByTopic,
         plan: &BTreeMap<String, Offsets>,
     ) -> Result<PartitionsByTopic, CliError> {
-        if self.to.from_file.is_some() && self.topic.is_empty() {
-            return Ok(plan.get(group).map_or_default(keys));
+        let planned = match &self.to.from_file {
+            Some(path) => Some(plan.get(group).ok_or_else(|| not_planned(path, group, plan))?),
+            None => None,
+        };
+        if let Some(planned) = planned
+            && self.topic.is_empty()
+        {
+            return Ok(keys(planned));
         }
         if self.all_topics {
             return if group_partitions.is_empty() {
@@ -210,6 +216,17 @@ impl Reset {
             partitions.extend(indexes(&selector.resolve(cluster)?));
             partitions.sort_unstable();
             partitions.dedup();
+        }
+
+        let Some(planned) = planned else { return Ok(chosen) };
+        for (topic, partitions) in &mut chosen {
+            let offsets = planned.get(topic);
+            partitions.retain(|index| offsets.is_some_and(|offsets| offsets.contains_key(index)));
+            if partitions.is_empty() {
+                return Err(CliError::refused(format!(
+                    "the file has no offset for group {group} in the selected partitions of {topic}"
+                )));
+            }
         }
         Ok(chosen)
     }
@@ -297,6 +314,17 @@ impl To {
                 path.display()
             ))
         })
+    }
+}
+
+/// Returns the error for a group that has no line in `--from-file`.
+fn not_planned(path: &Path, group: &str, plan: &BTreeMap<String, Offsets>) -> CliError {
+    let error = CliError::refused(format!("{} has no offsets for group {group}", path.display()));
+    match plan.keys().next() {
+        Some(other) => error.hint(format!(
+            "its lines name other groups, such as {other}; a line without a group applies to any"
+        )),
+        None => error.hint("it is empty"),
     }
 }
 

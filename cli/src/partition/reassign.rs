@@ -62,12 +62,8 @@ impl Reassign {
         }
 
         let mut cluster = self.common.connect()?;
-        // An empty plan file must select nothing, but `select` would return all partitions.
-        let current = if self.partitions.is_empty() {
-            Partitions::new()
-        } else {
-            select(&mut cluster, &self.partitions)?
-        };
+        assert!(!self.partitions.is_empty(), "no selector would move all partitions");
+        let current = select(&mut cluster, &self.partitions)?;
         // With `--log-dir`, the replicas move between the directories of one broker.
         if let Some((broker, path)) = self.broker.zip(self.log_dir) {
             let output = self.common.output();
@@ -187,6 +183,9 @@ fn read_plan(path: &Path) -> Result<Targets, CliError> {
     let entries = plan.get("partitions").unwrap_or(&plan).as_array();
     let entries =
         entries.ok_or_else(|| invalid("the array \"partitions\" is missing".to_owned()))?;
+    if entries.is_empty() {
+        return Err(invalid("the plan has no partitions".to_owned()));
+    }
 
     let id = |value: &Value| i32::try_from(value.as_u64()?).ok();
     let parse = |entry: &Value| {

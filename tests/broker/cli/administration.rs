@@ -10,6 +10,7 @@ fn quotas_features_and_settings_are_changed_and_listed() {
     broker.query("quota set --user User:alice --default-client-id producer_byte_rate=2MiB request_percentage=1.5");
     broker.query("quota set --default-ip connection_creation_rate=1000");
     assert_eq!(column(&broker.query("quota list --user alice"), "value"), json!([2_097_152, 1.5]));
+    broker.fails("quota delete --user alice", 1, "no such quota");
     broker.query("quota delete --user alice --default-client-id");
     assert_eq!(column(&broker.query("quota list"), "ip"), json!(["<default>"]));
 
@@ -40,7 +41,7 @@ fn denying_one_role_leaves_the_other() {
     broker.fails("topic trim logs --before end --execute", 1, "TOPIC_AUTHORIZATION_FAILED");
     broker.ok(&["produce", "logs"], b"2\n");
 
-    assert_eq!(broker.query("acl remove ANONYMOUS --consume log*")["removed"], 0);
+    broker.fails("acl remove ANONYMOUS --consume log*", 1, "no ACL entry of ANONYMOUS matches");
     assert_eq!(broker.query("acl remove ANONYMOUS --deny --all")["removed"], 1);
     assert_eq!(broker.ok(&["consume", "logs"], b""), "1\n2\n");
 

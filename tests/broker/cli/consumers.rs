@@ -79,6 +79,7 @@ fn a_group_commits_only_what_was_printed() {
     broker.ok(&["produce", "tu"], b"c\n");
     assert_eq!(consume(&broker, "t tu -g g --from end"), "c");
     broker.query("group delete-offsets g --topic tu");
+    broker.fails("group delete-offsets g --topic tu", 1, "there are no offsets of topic tu");
     assert_eq!(consume(&broker, "t tu -g g"), "abc");
     assert_eq!(broker.query("group describe g")[0]["state"], "Empty");
 

@@ -24,7 +24,10 @@ const WITHOUT_JSON: [&str; 11] = [
 ];
 
 /// Returns the commands without subcommands, each with its full name.
-fn leaves<'a>(command: &'a clap::Command, path: &str) -> Vec<(String, &'a clap::Command)> {
+pub(super) fn leaves<'a>(
+    command: &'a clap::Command,
+    path: &str,
+) -> Vec<(String, &'a clap::Command)> {
     if !command.has_subcommands() {
         return vec![(path.trim().to_owned(), command)];
     }
@@ -167,7 +170,7 @@ fn bad_input_is_explained_and_changes_nothing() {
         ("feature set shares=1 --execute", 1, "no feature shares"),
         ("consume t u --group g", 1, "'u' does not exist"),
         ("consume t --group g -p 0", 2, "cannot be used with"),
-        ("consume --regex t[", 2, "unclosed"),
+        ("consume --regex t[", 2, "it ends in a class"),
         ("group delete-offsets g --topic t", 1, "GROUP_ID_NOT_FOUND"),
         ("transaction abort-hanging t:0 --start-offset 0", 1, "no open transaction"),
     ] {

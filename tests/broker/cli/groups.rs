@@ -271,6 +271,38 @@ fn exported_offsets_can_be_imported_from_a_file() {
 }
 
 #[test]
+fn offset_file_may_have_any_line_ends_and_encoding() {
+    let broker = CliBroker::start();
+    broker.query("topic create t -p 2");
+    let utf16 = "\u{feff}t,0,0\rt,1,0".encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+    for file in [b"t,0,0\rt,1,0\r".to_vec(), "\u{feff}t,0,0\r\nt,1,0\r\n".into(), utf16] {
+        let plan = broker.ok(&["group", "reset", "g", "--from-file", "-", "--export"], &file);
+        assert_eq!(plan, "t,0,0\nt,1,0\n", "{file:?}");
+    }
+}
+
+#[test]
+fn offset_file_resets_only_its_partitions_and_fails_if_it_selects_none() {
+    let broker = CliBroker::start();
+    broker.query("topic create t -p 2");
+    let reset = |topic: &str, file: &str| {
+        let arguments = ["group", "reset", "g", "--from-file=-", "--execute", "--export", topic];
+        broker.run(&arguments, file.as_bytes())
+    };
+
+    assert_eq!(text(&reset("--topic=t", "t,1,0\n").stdout), "t,1,0\n");
+    for (topic, file, cause) in [
+        ("--all-topics", "\n", "it is empty"),
+        ("--all-topics", "old,t,0,0\n", "other groups, such as old"),
+        ("--topic=t:0", "t,1,0\n", "selected partitions of t"),
+    ] {
+        let output = reset(topic, file);
+        assert!(!output.status.success() && text(&output.stderr).contains(cause), "{output:?}");
+    }
+}
+
+#[test]
 fn offsets_of_a_group_with_members_are_not_reset() {
     let broker =
         CliBroker::start_with(&["--shards", "1", "--set", "group.initial.rebalance.delay.ms=0"]);

@@ -91,6 +91,8 @@ fn replicas_and_leaders_change_on_request() {
     let partly_valid =
         br#"{"partitions": [{"topic": "t", "partition": 0, "replicas": [1]}, {"topic": "t"}]}"#;
     assert!(text(&first.run(&from_stdin, partly_valid).stderr).contains("entry 2"));
+    let empty = first.run(&from_stdin, br#"{"partitions": []}"#);
+    assert!(!empty.status.success() && text(&empty.stderr).contains("has no partitions"));
     assert_eq!(first.query("topic list")[0]["replication_factor"], 3);
     first.ok(&from_stdin, format!("\u{feff}{plan}\r\n").as_bytes());
     await_field(&first, "leader", &json!(3));

@@ -1,5 +1,7 @@
 //! `millrace transaction` against a broker.
 
+use std::io::{BufRead, BufReader};
+
 use millrace_engine::{BatchBuilder, BatchFlags, BatchSpec, ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
 use millrace_net::messages::add_partitions_to_txn::{
@@ -10,8 +12,8 @@ use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::ProduceRequest;
 
-use super::broker::{CliBroker, text};
-use crate::support::{Connection, now_ms, produce_request, wait_for, wait_until};
+use super::broker::{CliBroker, run, spawn, text};
+use crate::support::{Connection, Process, now_ms, produce_request, wait_for, wait_until};
 
 /// A transactional producer that writes to partition 1 of topic `t`.
 pub(super) struct Producer {
@@ -129,22 +131,82 @@ fn read_committed_hides_aborted_and_open_transactions() {
     let read = |arguments: &[&str]| {
         broker.ok(&[&["consume", "t", "-p", "1"], arguments].concat(), b"").replace('\n', " ")
     };
-    let property = "--property=isolation.level=read_committed";
-    let all = "a aborted b c open late ";
-    assert_eq!(read(&[]), all);
-    assert_eq!(read(&[property]), "a b c ");
-    assert_eq!(read(&[property, "--isolation", "read_uncommitted"]), all);
+    let property = "--property=isolation.level=read_uncommitted";
+    assert_eq!(read(&[]), "a b c ");
+    assert_eq!(read(&[property]), "a aborted b c open late ");
+    assert_eq!(read(&[property, "--isolation", "read_committed"]), "a b c ");
     for (from, expected) in [("2", "b c "), ("3", "b c "), ("4", "c "), ("9", "")] {
         assert_eq!(read(&["--isolation", "read_committed", "--from", from]), expected, "{from}");
     }
 
-    let partial = broker.run(&["consume", "t", property], b"");
+    let partial = broker.run(&["consume", "t"], b"");
     assert!(text(&partial.stderr).contains("up to offset 8, where an open transaction"));
+    assert_eq!(text(&broker.run(&["consume", "t", "-p=1", "--until=3"], b"").stderr), "");
     let wrong = broker.run(&["consume", "t", "--property=isolation.level=read_commited"], b"");
     assert_eq!(wrong.status.code(), Some(2));
 
     other.end(false);
-    assert_eq!(read(&[property]), "a b c late ");
+    assert_eq!(read(&[]), "a b c late ");
+}
+
+/// Starts a broker whose topic `t` has an aborted record, a committed one, and an open transaction.
+fn broker_with_transactions() -> CliBroker {
+    let broker = CliBroker::start();
+    broker.query("topic create t -p 2");
+    let mut producer = Producer::new(&broker, "payments");
+    producer.begin();
+    for (value, is_committed) in [("refund", false), ("payment", true)] {
+        producer.send(value);
+        producer.end(is_committed);
+    }
+    producer.send("open");
+    broker
+}
+
+#[test]
+fn following_consumer_reports_the_transaction_that_blocks_it() {
+    let broker = broker_with_transactions();
+    let mut consumer = Process { child: spawn(&["consume", "t", "-f", "-b", &broker.listen]) };
+
+    let mut warnings = BufReader::new(consumer.child.stderr.take().unwrap()).lines();
+    let warning = warnings.next().unwrap().unwrap();
+    assert!(warning.contains("up to offset 4, where an open transaction"), "{warning}");
+}
+
+#[test]
+fn committed_offset_may_be_in_an_open_transaction_but_not_beyond_the_end() {
+    let broker = broker_with_transactions();
+    broker.query("group reset g --topic t --to-latest --execute");
+    assert_eq!(broker.ok(&["consume", "t", "-g", "g"], b""), "");
+
+    super::groups::commit(&broker, "g", "t", 9);
+    broker.fails("consume t -g g", 1, "but the group has committed 9");
+}
+
+#[test]
+fn share_consumer_warns_unless_its_group_omits_aborted_records() {
+    let broker = broker_with_transactions();
+    broker.query("config set --group strict share.isolation.level=read_committed");
+
+    for (group, first, warns) in [("strict", "payment\n", false), ("default", "refund\n", true)] {
+        broker.query(&format!("group reset {group} --share --topic t --to-earliest --execute"));
+        let output = broker.run(&["consume", "t", "--share", group, "-n", "1"], b"");
+        assert_eq!(text(&output.stdout), first);
+        assert_eq!(text(&output.stderr).contains("aborted transactions"), warns, "{output:?}");
+    }
+}
+
+#[test]
+fn log_dump_prints_aborted_records_only_on_request() {
+    let mut broker = broker_with_transactions();
+    broker.end("TERM");
+    let partition = broker.data.path().join("t-1");
+    let dump = ["log", "dump", "--records", partition.to_str().unwrap()];
+
+    let default = run(&dump, b"");
+    assert!(text(&default.stdout).contains("payment") && !text(&default.stdout).contains("refund"));
+    assert!(text(&default.stderr).contains("--aborted prints them"));
+    assert!(text(&run(&[&dump[..], &["--aborted"]].concat(), b"").stdout).contains("refund"));
 }
 
 #[test]

@@ -170,5 +170,12 @@ fn a_download_ends_at_the_first_compressed_local_segment() {
 
     assert_eq!(files(&tiered.data.path().join("t-0"), ".log").len(), 4);
     assert_eq!(json(&format!("log verify {data}/t-0"), 0)[0]["records"], RECORDS);
-    assert_serves(&tiered.start(), 0..RECORDS);
+    let broker = tiered.start();
+    assert_serves(&broker, 0..RECORDS);
+    assert!(broker.stop());
+
+    // A named topic must have a partition in the directory.
+    fs::remove_dir_all(tiered.data.path().join("t-0")).unwrap();
+    let output = run(&format!("{line} t").split(' ').collect::<Vec<_>>(), b"");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("no tiered partition of t"));
 }

@@ -19,6 +19,7 @@ mod partitions;
 mod profiles;
 mod records;
 mod savings;
+mod seccomp;
 mod settings;
 mod shipping;
 mod topics;

@@ -7,7 +7,7 @@ use millrace_engine::ProducerStamp;
 use serde_json::{Value, json};
 
 use super::broker::{CliBroker, run, spawn, text};
-use crate::support::{batch, wait_until};
+use crate::support::{batch, require_programs, wait_until};
 
 #[test]
 fn a_broker_uses_the_append_mode_that_the_disk_probe_chose() {
@@ -79,15 +79,16 @@ fn invalid_tuning_input_is_rejected_with_its_location() {
 
 /// The search tries producer batches of 1 MiB, which exceed a topic's default limit.
 #[test]
-fn settings_are_found_for_short_records() {
+fn settings_are_found_for_short_records_under_seccomp() {
+    let Some(()) = require_programs(&["python3"]) else { return };
     let dir = tempfile::tempdir().unwrap();
     let directory = dir.path().to_str().unwrap();
     let file = dir.path().join("work");
     std::fs::write(&file, "partitions=1\nrecord.bytes=100\nconsumers=1\nreads=1").unwrap();
 
     let arguments = ["tune", "search", "--mebibytes", "1", "--data-dir", directory, "--workload"];
-    let output = run(&[&arguments[..], &[file.to_str().unwrap()]].concat(), b"");
-    assert!(output.status.success(), "{}", text(&output.stderr));
+    let output = super::seccomp::confined().args(arguments).arg(&file).output().unwrap();
+    assert!(output.status.success(), "{}: {}", output.status, text(&output.stderr));
     assert!(text(&output.stdout).contains("batch.size="), "{}", text(&output.stdout));
 }
 

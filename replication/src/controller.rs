@@ -42,8 +42,8 @@ pub use brokers::{
 };
 pub use cluster_state::{ClusterState, ReplicaRules};
 pub use configs::{
-    AlterConfig, AlterOp, AlterResource, alter_configs, edit_list, incremental_alter_configs,
-    replaceable_settings,
+    AlterConfig, AlterOp, AlterResource, OWN_PREFIX, alter_configs, edit_list,
+    incremental_alter_configs, replaceable_settings,
 };
 pub use controllers::{CONTROLLERS_SINCE, register_controller, unregister_controller};
 pub use directories::{ReplicaDirectory, assign_directories, assign_replicas, can_cordon, cordon};

@@ -14,6 +14,9 @@ use crate::types::{BrokerId, ConfigResource, ResourceType};
 /// The maximum size of a stored value in bytes, which is the limit of a Kafka string.
 const VALUE_BYTES_MAX: usize = 32_767;
 
+/// The common prefix of the settings that Apache Kafka does not have.
+pub const OWN_PREFIX: &str = "millrace.";
+
 /// An operation of IncrementalAlterConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlterOp {
@@ -91,7 +94,7 @@ pub fn alter_configs(
         let current = context.image.config(&request.resource).unwrap_or(&empty);
         let mut changes = request.changes.clone();
 
-        for name in replaceable_settings(current) {
+        for name in replaceable_settings(request.resource.kind, current) {
             if changes.iter().all(|change| change.name != *name) {
                 changes.push(AlterConfig { name: name.clone(), op: AlterOp::Delete, value: None });
             }
@@ -101,13 +104,22 @@ pub fn alter_configs(
     })
 }
 
-/// Returns the overrides that AlterConfigs deletes if it omits them. Those that the broker or a
-/// mirror manages survive.
-pub fn replaceable_settings(current: &Overrides) -> impl Iterator<Item = &String> {
-    current.keys().filter(|name| {
-        !name.starts_with(tier::MANAGED)
-            && !name.starts_with(crate::loss::SETTING)
-            && !name.starts_with(super::automatic_move::SETTING)
+/// Returns the overrides that AlterConfigs deletes if it omits them.
+///
+/// A program that was written for Kafka cannot know Millrace's broker settings, among which the
+/// cluster keeps state such as its drained nodes, so all of them survive. A topic keeps only what
+/// the cluster or a mirror manages, because tools such as Terraform remove a setting by omitting it.
+pub fn replaceable_settings(
+    kind: ResourceType,
+    current: &Overrides,
+) -> impl Iterator<Item = &String> {
+    let kept: &[&str] = if kind == ResourceType::Broker {
+        &[OWN_PREFIX]
+    } else {
+        &[tier::MANAGED, crate::loss::SETTING, super::automatic_move::SETTING]
+    };
+    current.keys().filter(move |name| {
+        !kept.iter().any(|prefix| name.starts_with(prefix))
             && mirror::check_change(current, name).is_ok()
     })
 }

@@ -126,7 +126,8 @@ pub(super) fn replace(
         let Some(kind) = ResourceType::from_id(resource.resource_type) else { continue };
         let target = ConfigResource { kind, name: resource.resource_name.clone() };
 
-        let previous = changes.image.config(&target).into_iter().flat_map(replaceable_settings);
+        let current = changes.image.config(&target);
+        let previous = current.into_iter().flat_map(|current| replaceable_settings(kind, current));
         let mut settings: BTreeMap<_, _> = previous.map(|name| (name.clone(), None)).collect();
         settings.extend(
             resource.configs.iter().map(|config| (config.name.clone(), config.value.as_deref())),

@@ -19,7 +19,7 @@ use millrace_net::messages::incremental_alter_configs::{
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::config_key::{ConfigKind, split_list};
 use millrace_replication::controller::{
-    AlterConfig, AlterOp, AlterResource, Mode, can_cordon, edit_list,
+    AlterConfig, AlterOp, AlterResource, Mode, can_cordon, edit_list, replaceable_settings,
 };
 use millrace_replication::image::Overrides;
 use millrace_replication::{BrokerId, ConfigResource, ResourceType};
@@ -614,10 +614,14 @@ fn level_changes<'a>(
 
 /// Returns a resource's settings as they are after the request.
 fn altered(to: &ReplyTo, before: Option<&Overrides>, resource: &Resource) -> Overrides {
-    let mut after = match before {
-        Some(before) if is_incremental(to) => before.clone(),
-        Some(_) | None => Overrides::default(),
-    };
+    let mut after = before.cloned().unwrap_or_default();
+    if !is_incremental(to)
+        && let Some((kind, before)) = ResourceType::from_id(resource.kind).zip(before)
+    {
+        for name in replaceable_settings(kind, before) {
+            after.remove(name);
+        }
+    }
 
     for Change { name, op, value } in &resource.changes {
         match (AlterOp::from_id(*op), value) {

@@ -35,6 +35,7 @@ mod history;
 mod hostile;
 mod idle_polls;
 mod inter_broker_tls;
+mod kafka_tools;
 mod kill9;
 mod live_configs;
 mod log_dirs;

@@ -11,7 +11,7 @@ use millrace_net::messages::describe_configs::{
 use millrace_net::messages::list_config_resources::{
     ConfigResource as Listed, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
-use millrace_replication::controller::check_topic_name;
+use millrace_replication::controller::{OWN_PREFIX, check_topic_name};
 use millrace_replication::{ConfigResource, ResourceType};
 
 use crate::config::describe::{self, NameFilter, SettingDescription};
@@ -20,6 +20,9 @@ use crate::shard::api::handlers::MALFORMED;
 use crate::shard::api::handlers::admin::{Outcome, failure};
 use crate::shard::api::handlers::amplification::is_repetitive;
 use crate::shard::network::ReplyTo;
+
+/// The software name of Kafka's Java client, on which MirrorMaker 2 is built.
+const JAVA_CLIENT: &str = "apache-kafka-java";
 
 const ALL: [ResourceType; 5] = [
     ResourceType::Topic,
@@ -38,6 +41,11 @@ impl Handler<'_> {
 
         let resources = std::mem::take(&mut body.resources);
         let is_flexible = to.version >= DescribeConfigsResponse::FLEXIBLE_FROM;
+        // MirrorMaker's client id depends on its version and its settings, so it cannot be used.
+        let software = self.network.client(to.client).and_then(|client| client.software.as_ref());
+        let may_be_mirrormaker =
+            !body.include_synonyms && software.is_some_and(|(name, _)| name == JAVA_CLIENT);
+
         self.reply_with_settings(to, is_flexible, resources, move |handler, to, resource| {
             let mut result = DescribeConfigsResult {
                 resource_type: resource.resource_type,
@@ -52,7 +60,10 @@ impl Handler<'_> {
                 &resource.resource_name,
             );
             match granted.and_then(|()| handler.describe_resource(&resource)) {
-                Ok(configs) => {
+                Ok(mut configs) => {
+                    if may_be_mirrormaker && resource.resource_type == ResourceType::Topic.id() {
+                        prevent_copying(&mut configs);
+                    }
                     result.configs =
                         configs.into_iter().map(|config| config_entry(config, &body)).collect();
                 }
@@ -175,6 +186,17 @@ fn is_excessive(resources: &[DescribeConfigsResource]) -> bool {
         || is_repetitive(
             resources.iter().map(|resource| (resource.resource_type, &resource.resource_name)),
         )
+}
+
+/// Marks Millrace's own topic settings as read-only, because Apache Kafka refuses a topic that has
+/// one.
+///
+/// MirrorMaker 2 skips read-only entries, whereas tools such as Terraform select their settings by
+/// the source. Consoles, which would not offer to edit such an entry, usually request synonyms.
+fn prevent_copying(configs: &mut [SettingDescription]) {
+    for config in configs {
+        config.read_only |= config.name.starts_with(OWN_PREFIX);
+    }
 }
 
 fn config_entry(

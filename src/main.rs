@@ -70,13 +70,13 @@ fn main() -> ExitCode {
 }
 
 fn serve(mut flags: Serve) -> ExitCode {
-    flags.config = flags.config.or_else(container::mounted_config);
+    flags.config = container::config(flags.config);
     let loaded = match read_config(flags.clone()) {
         Ok(loaded) => loaded,
         Err(error) => return refuse_config(&error),
     };
     // In the container image, a node without a log directory starts over with the image's volume.
-    if let Some(volume) = container::default_data_dir(&loaded) {
+    if let Some(volume) = container::default_data_dir(&loaded, flags.config.as_deref()) {
         return serve(Serve { data_dir: Some(volume), ..flags });
     }
 
@@ -195,7 +195,14 @@ fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
         None => None,
     };
 
-    let environment = environment()?;
+    let mut environment = environment()?;
+    // The shell or the pod of a developer may hold the variables of a real node.
+    let is_dev = Dev::read().is_some();
+    let ignored: Vec<String> = environment
+        .extract_if(.., |(name, _)| is_dev && env::describes_deployment(name))
+        .map(|(name, _)| name)
+        .collect();
+
     let flags = Flags {
         listen: serve.listen,
         advertise: serve.advertise,
@@ -208,8 +215,10 @@ fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
     };
 
     let holds_broker = |dir: &str| Path::new(dir).join("meta.properties").exists();
+    let image_file = container::original_config();
     let inputs = Inputs {
         file: file.as_deref(),
+        image_file: image_file.as_deref(),
         environment: &environment,
         flags,
         read: Some(|path| std::fs::read(path)),
@@ -219,6 +228,9 @@ fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
 
     let mut loaded =
         load(&inputs).inspect_err(|_| logging::init(&logging_despite_errors(&inputs)))?;
+    if !ignored.is_empty() {
+        loaded.warnings.push(format!("millrace dev ignores {}", ignored.join(", ")));
+    }
 
     // Earlier versions ignored the other variables for the cluster id, so they apply to new directories only.
     let has_cluster_id_variable =
@@ -244,7 +256,7 @@ fn environment() -> Result<Vec<(String, String)>, Box<dyn Error>> {
         let Ok(name) = name.into_string() else { continue };
         match value.into_string() {
             Ok(value) => environment.push((name, value)),
-            Err(_) if env::config_name(&name).is_some() || env::CLUSTER_ID.contains(&&*name) => {
+            Err(_) if env::is_read(&name) => {
                 return Err(format!("environment variable {name}: its value is not UTF-8").into());
             }
             Err(_) => {}
@@ -346,6 +358,9 @@ fn restart() -> io::Error {
 fn log_config_warnings(loaded: &Loaded) {
     for warning in &loaded.warnings {
         warn!(target: target::CONFIG, "{warning}");
+    }
+    for line in &loaded.disabled_features {
+        info!(target: target::CONFIG, "{line}");
     }
     if !loaded.accepted.is_empty() {
         let names = loaded.accepted.join(", ");

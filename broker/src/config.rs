@@ -13,8 +13,8 @@
 //! The defaults for topics have one value for the cluster, which all nodes' layers decide together
 //! (`shared_defaults.rs`).
 //!
-//! An unknown name is a warning in a file and an error in a flag. An invalid value is always an
-//! error. [`View`] resolves one name over all layers, [`BrokerConfig`] and [`TopicConfig`] are the
+//! An invalid value is always an error, and `layers/names.rs` decides whether an unknown name is
+//! one. [`View`] resolves one name over all layers, [`BrokerConfig`] and [`TopicConfig`] are the
 //! typed results, and [`describe`] builds the results of DescribeConfigs. Code names a setting
 //! with a typed [`key`].
 

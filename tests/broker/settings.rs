@@ -59,7 +59,9 @@ fn a_non_utf8_environment_variable_matters_only_if_it_is_a_setting() {
     let run = |name| millrace(dir.path()).env(name, latin1).args(["--set", "no=1"]).output();
 
     let unrelated = stderr(&run("COMPANY").unwrap());
-    assert!(unrelated.contains("no (flag): unknown setting"), "{unrelated}");
+    assert!(unrelated.contains("--set no: unknown setting"), "{unrelated}");
+    let unknown = stderr(&run("KAFKA_OWNER").unwrap());
+    assert!(unknown.contains("--set no: unknown setting"), "{unknown}");
 
     let setting = stderr(&run("KAFKA_BROKER_RACK").unwrap());
     assert!(setting.contains("environment variable KAFKA_BROKER_RACK"), "{setting}");

@@ -107,7 +107,8 @@ fn describe_topic_setting(
     if key.name == "segment.bytes"
         && let Some(bytes) = super::topic::compressed_segment_bytes(view, overrides)
     {
-        for layer in &mut layers {
+        // A tool that manages the topic must read the value that it has set.
+        for layer in layers.iter_mut().filter(|layer| layer.source != Source::Topic) {
             layer.value = bytes.to_string();
         }
     }

@@ -5,8 +5,10 @@
 //! image of Kafka 4.3.1. The prefix `KAFKA_CFG_` of Bitnami's image is equivalent. The prefix
 //! `MILLRACE_` sets Millrace's own settings: `MILLRACE_SHARDS` is `millrace.shards`.
 
+use super::layers::stored_name;
+
 /// Variables that are not broker settings. They configure the image's JVM or the clients.
-const NOT_CONFIGURATION: [&str; 16] = [
+const NOT_CONFIGURATION: [&str; 17] = [
     "KAFKA_GC_LOG_OPTS",
     "KAFKA_HEAP_OPTS",
     "KAFKA_HOME",
@@ -23,6 +25,37 @@ const NOT_CONFIGURATION: [&str; 16] = [
     "MILLRACE_BOOTSTRAP",
     CLOCK_FILE,
     "MILLRACE_COMMAND_CONFIG",
+    "MILLRACE_PROFILE",
+];
+
+/// The variables of Kafka's image that name a file with a store or a password, and their settings.
+pub(super) const SECRET_FILES: [(&str, &str); 5] = [
+    ("KAFKA_SSL_KEYSTORE_FILENAME", "ssl.keystore.location"),
+    ("KAFKA_SSL_KEYSTORE_CREDENTIALS", "ssl.keystore.password"),
+    ("KAFKA_SSL_KEY_CREDENTIALS", "ssl.key.password"),
+    ("KAFKA_SSL_TRUSTSTORE_FILENAME", "ssl.truststore.location"),
+    ("KAFKA_SSL_TRUSTSTORE_CREDENTIALS", "ssl.truststore.password"),
+];
+
+/// The prefixes of the settings that give a node its identity, addresses, cluster and storage.
+const DEPLOYMENT_PREFIXES: [&str; 17] = [
+    "advertised.",
+    "broker.id",
+    "controller.",
+    "cordoned.",
+    "inter.broker.",
+    "listener",
+    "metadata.log.dir",
+    "millrace.admin.listener",
+    "millrace.drained.",
+    "millrace.drill.",
+    "millrace.join",
+    "millrace.shard.",
+    "millrace.tier.",
+    "node.id",
+    "process.roles",
+    "remote.log.storage.",
+    "security.inter.",
 ];
 
 /// The variable with which `millrace-bench budgets` takes control of the clock.
@@ -51,6 +84,7 @@ pub(super) fn cluster_id(
 pub fn config_name(variable: &str) -> Option<String> {
     if NOT_CONFIGURATION.contains(&variable)
         || CLUSTER_ID.contains(&variable)
+        || SECRET_FILES.iter().any(|(other, _)| *other == variable)
         || is_service_link(variable)
     {
         return None;
@@ -61,6 +95,19 @@ pub fn config_name(variable: &str) -> Option<String> {
     }
     let rest = variable.strip_prefix("KAFKA_").filter(|rest| !rest.is_empty())?;
     Some(dotted(rest.strip_prefix("CFG_").unwrap_or(rest)))
+}
+
+/// Whether the broker uses the value of a variable.
+pub fn is_read(variable: &str) -> bool {
+    CLUSTER_ID.contains(&variable)
+        || SECRET_FILES.iter().any(|(other, _)| *other == variable)
+        || config_name(variable).is_some_and(|name| stored_name(&name).is_some())
+}
+
+/// Whether a variable says which node this is, where it listens, or which cluster or store it uses.
+pub fn describes_deployment(variable: &str) -> bool {
+    let has_prefix = |name: String| DEPLOYMENT_PREFIXES.iter().any(|start| name.starts_with(start));
+    is_read(variable) && config_name(variable).is_some_and(has_prefix)
 }
 
 /// Whether a variable is a Kubernetes service link. For a service named `kafka`, Kubernetes sets

@@ -1,6 +1,8 @@
 //! Merges the static layers (file, environment and flags) into one validated set of settings.
 
 mod flags;
+mod image;
+mod names;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -9,6 +11,7 @@ use std::path::Path;
 use millrace_quorum::placement::MANUAL_NODES;
 use millrace_replication::config_key::{ConfigKey, Status, find_key};
 use millrace_replication::placement::DRAINED_NODES;
+use millrace_text::redact::holds_secret;
 use millrace_text::units::setting_number;
 
 use super::authorization::{mixed_listeners, open_listeners};
@@ -17,13 +20,15 @@ use super::env;
 use super::jaas_file::JaasFile;
 use super::properties;
 use super::providers;
-use super::tables::{AUTHORIZER, broker_key};
+use super::tables::{AUTHORIZER, BROKER, broker_key};
 
 pub use flags::Flags;
 use flags::{advertise, apply_flags};
+use names::UnknownNames;
+pub(super) use names::stored_name;
 use warnings::{
-    has_trailing_comment, is_quoted, quoted, surprising_defaults, trailing_comments, unknown,
-    unknown_listeners, without_tls,
+    disabled_features, has_trailing_comment, is_quoted, quoted, surprising_defaults,
+    trailing_comments, unknown_listeners, without_tls,
 };
 
 /// The place where a static setting was set.
@@ -84,6 +89,19 @@ impl Statics {
         self.settings.get(name).map(|setting| setting.value.as_str())
     }
 
+    /// Whether a setting has another value than its default. Kafka's own files restate many defaults,
+    /// so only such a value replaces what Millrace would choose.
+    pub(crate) fn differs_from_default(&self, name: &str) -> bool {
+        let (Some(value), Some(key)) = (self.get(name), broker_key(name)) else { return false };
+        key.default != Some(key.normalize(value).as_str())
+    }
+
+    /// Returns a setting if an environment variable has set it.
+    fn variable(&self, name: &str) -> Option<&Setting> {
+        let setting = self.settings.get(name)?;
+        matches!(setting.origin, Origin::Environment { .. }).then_some(setting)
+    }
+
     /// Returns all settings, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.settings.iter().map(|(name, setting)| (name.as_str(), setting))
@@ -126,12 +144,11 @@ impl Statics {
 
 /// Returns a value for display, with secrets hidden.
 fn redacted(name: &str, value: &str) -> String {
-    let hidden = match broker_key(base_name(name)) {
-        Some(key) => key.is_sensitive(),
-        // A typo in the name of a secret must not print the secret.
-        None => ["password", "secret", "jaas", "key"].iter().any(|part| name.contains(part)),
-    };
-    if hidden { "(hidden)".to_owned() } else { value.to_owned() }
+    if is_secret(name) { "(hidden)".to_owned() } else { value.to_owned() }
+}
+
+pub(super) fn is_secret(name: &str) -> bool {
+    any_key(name).is_some_and(ConfigKey::is_sensitive)
 }
 
 /// The reason why a configuration is invalid.
@@ -148,19 +165,12 @@ pub enum ConfigError {
         /// The valid values, as a phrase that completes "must be".
         expected: String,
     },
-    /// A flag names a setting that does not exist. Its value is left out, because it may be a secret.
-    UnknownFlag {
-        /// The name as given.
-        name: String,
-        /// The known name that was probably meant.
-        nearest: Option<&'static str>,
-    },
     /// The file is not in properties syntax.
     Syntax {
         /// The line number, starting at 1.
         line: usize,
     },
-    /// Values that are each valid conflict with one another.
+    /// A name is misspelled, or values that are each valid conflict with one another.
     Invalid(String),
     /// Settings enable features that this broker does not support.
     Unsupported(Vec<UnsupportedSetting>),
@@ -189,13 +199,6 @@ impl std::fmt::Display for ConfigError {
                     write!(f, " ({origin})")?;
                 }
                 write!(f, ": must be {expected}")
-            }
-            Self::UnknownFlag { name, nearest } => {
-                write!(f, "{name} (flag): unknown setting")?;
-                match nearest {
-                    Some(nearest) => write!(f, "; did you mean {nearest}?"),
-                    None => Ok(()),
-                }
             }
             Self::Syntax { line } => {
                 write!(f, "line {line} of the file: \\u must be followed by four hex digits")
@@ -231,6 +234,8 @@ pub type ReadFile = fn(&Path) -> std::io::Result<Vec<u8>>;
 pub struct Inputs<'a> {
     /// The text of the properties file, if there is one.
     pub file: Option<&'a str>,
+    /// The text of the container image's own properties file, if the broker runs in that image.
+    pub image_file: Option<&'a str>,
     /// The names and values of all environment variables.
     pub environment: &'a [(String, String)],
     /// The command-line flags.
@@ -256,45 +261,55 @@ pub struct Loaded {
     pub warnings: Vec<String>,
     /// The known settings that are set but have no effect. They are logged in one line.
     pub accepted: Vec<String>,
+    /// A line for each setting whose value turns off something that Millrace does by default.
+    pub disabled_features: Vec<String>,
 }
 
 /// Merges and validates the layers.
 pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     let mut statics = Statics { jaas_file: JaasFile::load(inputs), ..Statics::default() };
-    let mut warnings = Vec::new();
-    let mut set = |statics: &mut Statics, name: &str, value: &str, origin: Origin| {
-        if !is_known(name) {
-            warnings.push(unknown(name, &origin));
+    let mut unknown = UnknownNames::default();
+    // Kafka starts only with one of the two settings below.
+    let mut is_kafka_node = false;
+    let mut set = |name: &str, value: &str, origin: Origin| {
+        is_kafka_node |= matches!(name, "process.roles" | "zookeeper.connect");
+        match stored_name(name) {
+            Some(name) => statics.set(name, value, origin),
+            None => unknown.record(name, &origin),
         }
-        statics.set(name, value, origin);
     };
 
     let file = properties::parse(inputs.file.unwrap_or_default())
         .map_err(|error| ConfigError::Syntax { line: error.line })?;
     for property in file {
-        set(&mut statics, &property.key, &property.value, Origin::File { line: property.line });
+        set(&property.key, &property.value, Origin::File { line: property.line });
     }
     for (variable, value) in inputs.environment {
         if let Some(name) = env::config_name(variable) {
             let origin = Origin::Environment { variable: variable.clone() };
-            set(&mut statics, &name, value, origin);
+            set(&name, value, origin);
         }
     }
 
-    set_local_defaults(&mut statics, inputs);
+    let mut warnings = unknown.finish()?;
+    check_misplaced_secrets(&statics)?;
+
+    image::complete_listeners(&mut statics, inputs, is_kafka_node);
+    warnings.extend(image::apply_secret_files(&mut statics, inputs)?);
+    set_local_defaults(&mut statics, inputs, is_kafka_node);
     apply_flags(&mut statics, &inputs.flags)?;
     warnings.extend(super::logging::apply_rust_log(&mut statics, inputs.environment));
     // This precedes the providers, whose values are not lines of the file.
     warnings.extend(trailing_comments(&statics));
     warnings.extend(providers::resolve(&mut statics, inputs)?);
+    // The flags and the providers have added values.
+    check_misplaced_secrets(&statics)?;
     advertise(&mut statics, &inputs.flags);
 
     convert_units(&mut statics);
     check_values(&statics)?;
     warnings.extend(quoted(&statics));
-    if inputs.file.is_some() {
-        warnings.extend(surprising_defaults(&statics, inputs));
-    }
+    warnings.extend(surprising_defaults(&statics, inputs));
 
     statics.copy_to_alias("node.id", "broker.id");
     statics.copy_to_alias("broker.id", "node.id");
@@ -309,28 +324,57 @@ pub fn load(inputs: &Inputs<'_>) -> Result<Loaded, ConfigError> {
     warnings.extend(open_listeners(config.authorizer.as_ref(), &config.listeners));
     warnings.extend(super::assumed::missing_security_settings(&super::View::of(&statics), &config));
 
-    let cluster_id = env::cluster_id(inputs.environment, &mut warnings);
-    Ok(Loaded { accepted: accepted(&statics, &config), statics, config, cluster_id, warnings })
+    let cluster_id = env::cluster_id(inputs.environment, &mut warnings)
+        .or_else(|| image::default_cluster_id(inputs, &config));
+    Ok(Loaded {
+        accepted: accepted(&statics, &config),
+        disabled_features: disabled_features(&statics),
+        statics,
+        config,
+        cluster_id,
+        warnings,
+    })
 }
 
-/// Without a file, the broker uses local defaults, unless the environment describes a node: in a
-/// container the loopback interface would be useless. A local broker keeps these defaults when it
-/// gets a file that omits them. Otherwise it would start empty and be exposed to the network.
-fn set_local_defaults(statics: &mut Statics, inputs: &Inputs<'_>) {
-    const NODE: [&str; 5] =
-        ["advertised.listeners", "broker.id", "listeners", "node.id", "process.roles"];
+/// Keeps the broker on the loopback interface and its data in `./data`, unless Kafka's defaults are
+/// expected: with the file of a Kafka node, or with any file in the container image.
+fn set_local_defaults(statics: &mut Statics, inputs: &Inputs<'_>, is_kafka_node: bool) {
+    let has_file = inputs.file.is_some();
+    let has_kafkas_defaults = has_file && (is_kafka_node || inputs.image_file.is_some());
 
-    let was_local_broker = inputs.has_local_data && !inputs.has_default_data;
-    if inputs.file.is_some() && !was_local_broker {
-        return;
-    }
-
-    if NODE.iter().all(|name| statics.get(name).is_none()) {
+    // Variables describe a node in a container, where the loopback interface would be useless.
+    let is_reachable = has_kafkas_defaults
+        || is_kafka_node
+        || ["broker.id", "node.id"].iter().any(|name| statics.variable(name).is_some())
+        || ["advertised.listeners", "listeners"].iter().any(|name| statics.get(name).is_some());
+    if !is_reachable {
         statics.set("listeners", "PLAINTEXT://127.0.0.1:9092", Origin::Local);
     }
-    if ["log.dirs", "log.dir"].iter().all(|name| statics.get(name).is_none()) {
+
+    // A broker stays with the data that it has, or it would start empty.
+    let uses_kafkas_directory =
+        (has_file && inputs.has_default_data) || (has_kafkas_defaults && !inputs.has_local_data);
+    let is_configured = ["log.dirs", "log.dir"].iter().any(|name| statics.get(name).is_some());
+    if !is_configured && !uses_kafkas_directory {
         statics.set("log.dirs", "data", Origin::Local);
     }
+}
+
+/// Fails if a value that messages and DescribeConfigs show holds a secret.
+fn check_misplaced_secrets(statics: &Statics) -> Result<(), ConfigError> {
+    let secret_names: Vec<&str> =
+        BROKER.iter().filter(|key| key.is_sensitive()).map(|key| key.name).collect();
+
+    for (name, Setting { value, origin }) in statics.iter() {
+        // The value of a plug-in's setting is never shown.
+        let is_shown = !is_secret(name) && !name.ends_with('*');
+        if is_shown && holds_secret(value, secret_names.iter().copied()) {
+            return Err(ConfigError::Invalid(format!(
+                "{name} ({origin}) holds a secret of another setting; give each its own line"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Removes the listener and mechanism prefixes from a name.
@@ -351,16 +395,9 @@ pub(crate) fn base_name(name: &str) -> &str {
 /// The prefix of per-listener settings.
 const LISTENER_PREFIX: &str = "listener.name.";
 
-/// The prefixes under which Kafka plug-ins have their own settings.
-const PLUG_IN_PREFIXES: [&str; 3] = ["config.providers.", "rlmm.config.", "rsm.config."];
-
 /// Looks up the definition of a broker or authorizer setting, ignoring any listener prefix.
 pub(super) fn any_key(name: &str) -> Option<&'static ConfigKey> {
     broker_key(base_name(name)).or_else(|| find_key(AUTHORIZER, name))
-}
-
-fn is_known(name: &str) -> bool {
-    any_key(name).is_some() || PLUG_IN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// The settings that have no effect, in general or in the roles of this node.
@@ -374,8 +411,7 @@ fn accepted(statics: &Statics, config: &BrokerConfig) -> Vec<String> {
     };
 
     let names = statics.iter().map(|(name, _)| name);
-    let is_of_other_role =
-        |name: &str| is_known(name) && of_other_role.iter().any(|prefix| name.starts_with(prefix));
+    let is_of_other_role = |name: &str| of_other_role.iter().any(|prefix| name.starts_with(prefix));
     names.filter(|name| has_no_effect(name) || is_of_other_role(name)).map(str::to_owned).collect()
 }
 

@@ -27,16 +27,61 @@ dynamic configuration, then by a broker's own dynamic configuration, then by a t
   `millrace.shards`. `CLUSTER_ID`, `KAFKA_CLUSTER_ID` or `KAFKA_KRAFT_CLUSTER_ID` sets the cluster ID.
   `-Djava.security.auth.login.config=FILE` in `KAFKA_OPTS` names a JAAS file, whose section
   `LISTENER.KafkaServer` or `KafkaServer` applies to a listener without its own `sasl.jaas.config`.
-- Without a file, the broker listens on port 9092 of `127.0.0.1` and `::1`, and stores its data in `./data`. If the
-  environment describes a node (its ID, roles or listeners), the broker listens on all interfaces, as Kafka
-  does. With a file, Kafka's defaults apply: all interfaces, and `/tmp/kafka-logs`. The broker logs a warning
-  if the file omits either setting. A broker that has data in `./data` and none in `/tmp/kafka-logs` keeps
-  the local defaults.
-- An unknown name is a warning in the file or the environment, and an error in a flag. An invalid value is always an error.
+- An invalid value is an error, and so are some [unknown names](#unknown-names).
   `millrace --check-config` [reports both without starting](CLI.md#check-a-configuration).
 - Durations and sizes may have [units](CLI.md#durations-and-sizes), as in `log.retention.ms=7d`. Apache Kafka refuses such a file.
 - As in Kafka, the prefix `listener.name.NAME.` applies a setting to one listener. It works for the `ssl.` and `sasl.`
   settings, `max.connections` and `max.connection.creation.rate`.
+
+## Default listener and directory
+
+Without `listeners`, the broker listens on port 9092 of `127.0.0.1` and `::1`. Without `log.dirs`, it stores its data in
+`./data`. A file changes only what it names, with these exceptions, for which the broker logs a warning:
+
+| Configuration | Listener | Directory |
+| --- | --- | --- |
+| The file of a Kafka node, which has `process.roles` or `zookeeper.connect` | All interfaces | `/tmp/kafka-logs`, unless only `./data` holds data |
+| Any file, if `/tmp/kafka-logs` holds data | | `/tmp/kafka-logs` |
+| A file with `advertised.listeners`, or any file in the container image | All interfaces | |
+
+Variables that set the node's ID, roles or advertised listeners also open all interfaces.
+
+## Unknown names
+
+| Name | Result |
+| --- | --- |
+| Any unknown name in `--set`, and any unknown `millrace.*` name in the file | The broker does not start. |
+| A near miss of a known name: one or two wrong letters, other punctuation, or another unit of time. In the file, also a lost word or `=`. | The broker does not start, and suggests the name. |
+| Any other name, such as a setting of a vendor or of an older Kafka | The broker logs a warning and ignores it. |
+
+A variable with a short name, such as `KAFKA_NODE_IP`, or with a final digit is never taken for a near miss.
+
+An unknown name may be a line of a pasted key, so messages give only its line number or its variable, and DescribeConfigs omits it.
+The broker also does not start if an ordinary value holds a private key, a login module or the line of a secret setting.
+
+## Variables of Kafka's image
+
+As in the images of Apache Kafka and Confluent, these variables name files in `/etc/kafka/secrets`:
+
+| Variable | The file is |
+| --- | --- |
+| `KAFKA_SSL_KEYSTORE_FILENAME`, `KAFKA_SSL_TRUSTSTORE_FILENAME` | The store |
+| `KAFKA_SSL_KEYSTORE_CREDENTIALS`, `KAFKA_SSL_KEY_CREDENTIALS`, `KAFKA_SSL_TRUSTSTORE_CREDENTIALS` | The password |
+
+If the name of an advertised listener ends in `SSL`, the variables override the `ssl.` settings, and a missing file is an error.
+For the truststore, that also needs `ssl.client.auth`. Otherwise they supply only missing settings.
+
+`KAFKA_ADVERTISED_LISTENERS` without `listeners` binds the same ports on all interfaces. A single `PLAINTEXT` listener stays at
+port 9092 unless `process.roles` or `zookeeper.connect` is set, so that a container can publish it at another port.
+
+With the image's own file and without `CLUSTER_ID`, new controllers take the fixed cluster ID of Kafka's image. Set your own in
+production, so that nodes of two clusters cannot join each other.
+
+## Restated defaults
+
+Kafka's default value counts as not set for the timeouts that Millrace [shortens](CLUSTER.md#slow-and-silent-nodes), the sizes of
+[fetches](CLUSTER.md#distant-nodes-and-thin-links) and [socket buffers](OVERLOAD.md#socket-buffers), the listen backlog, and the segments of a
+[compressed topic](COMPRESSION.md). If another value turns such a feature off, the log and `--check-config` say so.
 
 ## Config providers
 

@@ -13,7 +13,7 @@ use millrace_text::pattern::{DEFAULT_COMPILED_BYTES_MAX, compile_anchored};
 use regex::Regex;
 
 use super::decode::{DecodeError, decode};
-use super::layers::{ConfigError, Inputs, Statics};
+use super::layers::{ConfigError, Inputs, Statics, is_secret};
 use super::properties;
 
 const NAMES: &str = "config.providers";
@@ -75,8 +75,10 @@ pub(super) fn resolve(
     for (name, setting) in statics.iter().filter(|(name, _)| !name.starts_with(NAMES)) {
         let value = replace(&setting.value, |provider, path, key| {
             let Some(entry) = providers.iter().find(|entry| entry.name == provider) else {
+                // What looks like a reference may be part of a password.
+                let provider = if is_secret(name) { "…" } else { provider };
                 warnings.push(format!(
-                    "{name} ({}): ${{{provider}:…}} is not resolved, because {NAMES} does not list '{provider}'",
+                    "{name} ({}): ${{{provider}:…}} is not resolved, because {NAMES} does not list that provider",
                     setting.origin
                 ));
                 return Ok(None);
@@ -85,6 +87,11 @@ pub(super) fn resolve(
             match entry.provider.look_up(path, key, inputs) {
                 Ok(value) if entry.quotes => Ok(Some(jaas_string(&value))),
                 Ok(value) => Ok(Some(value)),
+                // Such a reference extends over the next password.
+                Err(_) if is_secret(name) && [path, key].concat().contains(['"', '\'', '=']) => {
+                    let problem = "a reference lacks its closing brace";
+                    Err(ConfigError::Invalid(format!("{name} ({}): {problem}", setting.origin)))
+                }
                 Err(error) => {
                     Err(ConfigError::Invalid(format!("{name} ({}): {error}", setting.origin)))
                 }

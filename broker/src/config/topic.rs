@@ -202,22 +202,47 @@ pub(crate) fn compresses(view: &View<'_>, overrides: Option<&Overrides>) -> bool
         && !topic.text(key!("cleanup.policy")).contains("compact")
 }
 
-/// Returns the default of `segment.bytes` under compression, if it applies. An open segment saves nothing.
+/// The default of `segment.bytes` under compression. An open segment saves nothing.
+pub(super) const COMPRESSED_SEGMENT_BYTES: u32 = 128 << 20;
+/// What a larger `segment.bytes` turns off.
+pub(super) const SMALL_SEGMENTS: &str = "the segments of 128 MiB under segment compression";
+/// What another `segment.ms` turns off.
+pub(super) const EARLY_CLOSE: &str =
+    "the closing of segments after 6 hours under segment compression";
+
+/// Returns [`COMPRESSED_SEGMENT_BYTES`], if it applies.
 pub(super) fn compressed_segment_bytes(
     view: &View<'_>,
     overrides: Option<&Overrides>,
 ) -> Option<u32> {
     let applies = compresses(view, overrides) && is_default(view, overrides, "segment.bytes");
-    applies.then_some(128 << 20)
+    applies.then_some(COMPRESSED_SEGMENT_BYTES)
 }
 
-/// Returns whether neither the topic nor the broker has a value for a topic setting.
+/// Returns whether a topic setting has its default value. Tools that copy a topic restate that value.
 pub(super) fn is_default(
     view: &View<'_>,
     overrides: Option<&Overrides>,
     name: &'static str,
 ) -> bool {
-    view.all_of_topic(overrides, name).first().is_none_or(|layer| layer.source == Source::Default)
+    let layers = view.all_of_topic(overrides, name);
+    let default = layers.iter().find(|layer| layer.source == Source::Default);
+    layers.first().map(|layer| &layer.value) == default.map(|layer| &layer.value)
+}
+
+/// Names each of a compressed topic's own settings that keeps its segments open for longer.
+pub(crate) fn disabled_features(view: &View<'_>, overrides: Option<&Overrides>) -> Vec<String> {
+    let Some(own) = overrides.filter(|_| compresses(view, overrides)) else { return Vec::new() };
+    let bytes = Topic { view, overrides }.number(key!("segment.bytes"));
+    let is_large = bytes > i64::from(COMPRESSED_SEGMENT_BYTES);
+
+    [("segment.bytes", is_large, SMALL_SEGMENTS), ("segment.ms", true, EARLY_CLOSE)]
+        .into_iter()
+        .filter(|(name, applies, _)| *applies && !is_default(view, overrides, name))
+        .filter_map(|(name, _, feature)| {
+            Some(format!("{name}={} turns off {feature}", own.get(name)?.trim()))
+        })
+        .collect()
 }
 
 struct Topic<'a> {

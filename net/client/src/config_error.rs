@@ -17,6 +17,8 @@ pub enum ConfigError {
     PropertiesFile { path: PathBuf, error: FileError },
     #[error("{property}.file ({origin}): {path}: {error}")]
     SecretFile { property: &'static str, origin: String, path: String, error: FileError },
+    #[error("{property} ({origin}) holds a secret of another property; give each its own line")]
+    MisplacedSecret { property: String, origin: String },
     #[error("security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, not '{0}'")]
     UnknownProtocol(String),
     #[error(

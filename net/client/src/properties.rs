@@ -1,14 +1,14 @@
 //! Client properties from `--command-config` and `--property`, in the form that Kafka's tools take.
 //!
 //! Every lookup is recorded, so that each property without effect gets a warning. No warning shows a
-//! value.
+//! value, or an unknown name of a file, which may be a line of a pasted key.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use millrace_properties::decode::decode;
-use millrace_text::nearest;
+use millrace_text::{nearest, redact};
 
 use crate::config_error::{ConfigError, FileError};
 
@@ -37,6 +37,21 @@ const SUPPORTED: [&str; 21] = [
     "ssl.truststore.type",
 ];
 
+/// The properties whose values no message shows.
+const SECRETS: [&str; 8] = [
+    "sasl.jaas.config",
+    "sasl.password",
+    "ssl.key.password",
+    "ssl.keystore.certificate.chain",
+    "ssl.keystore.key",
+    "ssl.keystore.password",
+    "ssl.truststore.certificates",
+    "ssl.truststore.password",
+];
+
+/// The origin of a property that is not in a file.
+const OPTION: &str = "--property";
+
 #[derive(Clone, Debug)]
 struct Property {
     value: String,
@@ -60,9 +75,10 @@ impl Properties {
         }
 
         for (name, value) in given {
-            properties.set(name.clone(), value.clone(), "--property".to_owned());
+            properties.set(name.clone(), value.clone(), OPTION.to_owned());
         }
 
+        properties.check_misplaced_secrets()?;
         properties.read_secrets()?;
         Ok(properties)
     }
@@ -73,6 +89,20 @@ impl Properties {
         for property in properties {
             let origin = format!("line {} of {}", property.line, path.display());
             self.set(property.key, property.value, origin);
+        }
+        Ok(())
+    }
+
+    /// Fails if a value that messages may show holds a secret.
+    fn check_misplaced_secrets(&self) -> Result<(), ConfigError> {
+        for (name, Property { value, origin, .. }) in &self.0 {
+            let is_read = name == "bootstrap.servers"
+                || SUPPORTED.contains(&name.strip_suffix(".file").unwrap_or(name));
+            let is_shown = is_read && !SECRETS.contains(&name.as_str());
+            if is_shown && redact::holds_secret(value, SECRETS.into_iter()) {
+                let (property, origin) = (name.clone(), origin.clone());
+                return Err(ConfigError::MisplacedSecret { property, origin });
+            }
         }
         Ok(())
     }
@@ -101,7 +131,7 @@ impl Properties {
     pub fn of(given: &[(&str, &str)]) -> Self {
         let mut properties = Self::default();
         for (name, value) in given {
-            properties.set((*name).to_owned(), (*value).to_owned(), "--property".to_owned());
+            properties.set((*name).to_owned(), (*value).to_owned(), OPTION.to_owned());
         }
         properties
     }
@@ -201,14 +231,18 @@ fn unsupported_warning(name: &str, origin: &str, replaced: &[(&str, &str)]) -> S
     let candidates = SUPPORTED.into_iter().chain(replaced.iter().map(|(name, _)| *name));
     let normalized = name.to_ascii_lowercase().replace(['_', '-'], ".");
     if let Some(suggestion) = nearest(&normalized, candidates) {
-        return format!("{name} ({origin}) is unknown and ignored; did you mean {suggestion}?");
+        return format!("{origin} has an unknown name and is ignored; did you mean {suggestion}?");
     }
 
     // A line of a PEM key that lacks the continuation backslash is parsed as a name.
     if !name.contains('.') && name.contains(|character: char| character.is_ascii_uppercase()) {
         return format!("{origin} is not a property and is ignored; is a \\ missing before it?");
     }
-    format!("{name} ({origin}) is ignored: this client does not support it")
+    if origin == OPTION {
+        let name = redact::name(name);
+        return format!("{name} ({origin}) is ignored: this client does not support it");
+    }
+    format!("{origin} is ignored: this client does not support that property")
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ pub mod units;
 pub mod version;
 
 pub use escapes::printable;
-pub use nearest::nearest;
+pub use nearest::{misspelled, nearest};
 pub use timestamp::{format_timestamp, parse_timestamp};
 
 /// Formats `host:port`, with an IPv6 address in brackets.

@@ -25,10 +25,29 @@ pub fn setting(name: &str, value: &str) -> String {
     if is_secret(name) { HIDDEN.to_owned() } else { text(value) }
 }
 
+/// Returns the start of an unknown name from the command line, as far as it has the form of a name.
+pub fn name(text: &str) -> &str {
+    let is_foreign = |c: char| !c.is_ascii_lowercase() && !c.is_ascii_digit() && !"._-".contains(c);
+    text.split(is_foreign).next().unwrap_or_default()
+}
+
+/// Whether the value of an ordinary setting holds a secret, because two lines were joined or a key was
+/// pasted into the wrong one. `secret_names` are recognized even if their `=` was lost too.
+pub fn holds_secret<'a>(value: &str, mut secret_names: impl Iterator<Item = &'a str>) -> bool {
+    static SIGNS: LazyLock<Regex> = LazyLock::new(|| {
+        regex(&format!(r"(?-u)PRIVATE KEY-----|LoginModule\s|\.(?:{SECRET_NAME})[\w.-]*\s*="))
+    });
+
+    // A path or a reference to a config provider may end in the name of a secret.
+    let is_value = |rest: &str| !rest.trim().is_empty() && !rest.starts_with(['.', '/', ',', '}']);
+    secret_names.any(|name| value.split(name).skip(1).any(is_value))
+        || (value.contains(['=', ' ']) && SIGNS.is_match(value))
+}
+
 /// Hides private keys, tokens, the credentials and queries of URLs, and values that follow a secret's name.
 /// Such a value is hidden up to the end of its line, because it may contain spaces and quotes.
 pub fn text(text: &str) -> String {
-    static RULES: LazyLock<[Regex; 7]> = LazyLock::new(|| {
+    static RULES: LazyLock<[Regex; 8]> = LazyLock::new(|| {
         // Each rule keeps its groups 1 and 2.
         [
             r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|\z)",
@@ -36,6 +55,8 @@ pub fn text(text: &str) -> String {
             r"(?m)^[A-Za-z0-9+/]{64}\r?$|eyJ[[:word:]-]+\.[[:word:]-]+\.[[:word:]-]*",
             // An older broker quotes the value of a misspelled setting.
             r"( = ).*(: unknown setting)",
+            // It also takes each line of a pasted key for a name.
+            r#"()[^ \n"]+( \(line [0-9]+ of the file\): unknown setting)"#,
             // These two match the credentials and the query of a URL.
             r"(://)[^ \n]*(@)",
             r"(://[^ \n?]*\?)[^ \n]+",
@@ -51,4 +72,15 @@ pub fn text(text: &str) -> String {
     RULES
         .iter()
         .fold(text.to_owned(), |text, rule| rule.replace_all(&text, &replacement).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_that_an_older_broker_has_logged_as_names_is_hidden() {
+        let line = "WARN config: Zq4/xJ+7wKpV2n (line 5 of the file): unknown setting";
+        assert_eq!(text(line), "WARN config: (hidden) (line 5 of the file): unknown setting");
+    }
 }

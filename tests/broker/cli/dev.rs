@@ -73,6 +73,37 @@ fn a_development_broker_leaves_no_data_after_a_hangup() {
 }
 
 #[test]
+fn a_development_broker_stays_alone_on_loopback_with_the_variables_of_a_real_node() {
+    // The test has its own loopback interface, so the default ports are free.
+    let Some(_network) = Network::create(0, Link::with_delay(Duration::ZERO)) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().display();
+
+    let mut command = Command::new(MILLRACE);
+    command.arg("dev").stdout(Stdio::piped()).envs([
+        ("KAFKA_NODE_ID", "7"),
+        ("KAFKA_PROCESS_ROLES", "broker"),
+        ("KAFKA_LISTENERS", "PLAINTEXT://:9092"),
+        ("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://127.0.0.1:1"),
+        ("KAFKA_CONTROLLER_QUORUM_VOTERS", "1@127.0.0.1:1"),
+        ("KAFKA_METADATA_LOG_DIR", &format!("{root}/metadata")),
+        ("MILLRACE_ADMIN_LISTENER", "0.0.0.0:9095"),
+        ("MILLRACE_JOIN", "127.0.0.1:1"),
+        ("MILLRACE_TIER_URL", &format!("file://{root}/tier")),
+    ]);
+    let mut broker = Process { child: command.spawn().unwrap() };
+    let mut lines = BufReader::new(broker.child.stdout.take().unwrap()).lines().map(Result::unwrap);
+
+    assert!(lines.next().unwrap().ends_with("=127.0.0.1:9092"));
+    assert!(lines.next().unwrap().ends_with("//127.0.0.1:9095"));
+    assert!(run(&["produce", "t"], b"line\n").status.success());
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+
+    broker.signal("INT");
+    assert!(broker.wait().success());
+}
+
+#[test]
 fn only_the_built_in_listener_also_has_the_ipv6_loopback_address() {
     // The test has its own loopback interface, so the default port is free.
     let Some(_network) = Network::create(0, Link::with_delay(Duration::ZERO)) else { return };

@@ -95,7 +95,9 @@ fn checking_a_configuration_needs_no_port_and_creates_nothing() {
 
     for (lines, status, part) in [
         (format!("millrace.join={address}\nmillrace.tier.url=file://{root}/tier"), 0, "is valid"),
-        ("num.partitons=3".to_owned(), 0, "did you mean num.partitions?"),
+        ("num.partitons=3".to_owned(), 78, "did you mean num.partitions?"),
+        ("confluent.balancer.enable=true".to_owned(), 0, "line 3 of the file: unknown"),
+        ("replica.lag.time.max.ms=10000".to_owned(), 0, "turns off the early removal"),
         ("num.partitions=many".to_owned(), 78, "line 3"),
         (format!("listeners=PLAINTEXT://{admin}"), 78, "address of listener PLAINTEXT"),
         ("millrace.tier.url=bucket".to_owned(), 78, "millrace.tier.url"),

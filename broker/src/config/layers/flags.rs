@@ -2,8 +2,8 @@
 
 use millrace_replication::config_key::split_list;
 
-use super::warnings::suggestion;
-use super::{ConfigError, Origin, Statics, is_known};
+use super::names::{stored_name, unknown_flag};
+use super::{ConfigError, Origin, Statics};
 
 /// The values of the command-line flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,9 +45,7 @@ pub(super) fn apply_flags(statics: &mut Statics, flags: &Flags) -> Result<(), Co
     }
 
     for (name, value) in &flags.set {
-        if !is_known(name) {
-            return Err(ConfigError::UnknownFlag { name: name.clone(), nearest: suggestion(name) });
-        }
+        let name = stored_name(name).ok_or_else(|| unknown_flag(name))?;
         statics.set(name, value, Origin::Flag);
     }
     Ok(())

@@ -1,5 +1,8 @@
 //! Tests the precedence of layers, the warnings and the errors.
 
+mod image;
+mod secrets;
+
 use std::assert_matches;
 
 use millrace_replication::config_key::ConfigKind;
@@ -68,6 +71,7 @@ fn kafkas_own_file_and_its_containers_environment_start_without_a_warning() {
     for (file, environment) in [(Some(QUICKSTART), &[][..]), (None, &variables)] {
         let loaded = load(&Inputs { file, environment, ..Inputs::default() }).unwrap();
         assert_eq!(loaded.warnings, [""; 0]);
+        assert_eq!(loaded.disabled_features, [""; 0]);
     }
 }
 
@@ -227,62 +231,211 @@ fn listen_flag_accepts_named_listeners() {
     assert!(refused.unwrap_err().to_string().contains("SSL needs a certificate"));
 }
 
-#[test]
-fn minimal_file_keeps_the_local_defaults_or_warns() {
-    let one_line = |has_local_data, text| {
-        let inputs = Inputs { file: Some(text), has_local_data, ..Inputs::default() };
-        let loaded = load(&inputs).unwrap();
-        let host = loaded.config.listeners.bound[0].host.clone();
-        (loaded.config.log_dirs.join(","), host, loaded.warnings)
-    };
-
-    // With a file, Kafka's defaults apply and cause warnings.
-    let (dirs, host, warnings) = one_line(false, "num.partitions=3");
-    assert_eq!((dirs.as_str(), host.as_str()), ("/tmp/kafka-logs", ""));
-    assert!(warnings[0].contains("log.dirs is not set") && warnings[0].contains("/tmp/kafka-logs"));
-    assert!(warnings[1].contains("listeners is not set") && warnings[1].contains("127.0.0.1"));
-
-    // A broker that ran without a file keeps its data directory and address.
-    let local = ("data".to_owned(), "127.0.0.1".to_owned(), Vec::new());
-    assert_eq!(one_line(true, "num.partitions=3"), local);
-    assert_eq!(one_line(true, "log.dirs=/d\nlisteners=PLAINTEXT://h:1").0, "/d");
-    assert_eq!(one_line(true, "log.dir=/d\nnode.id=1").1, "", "a node's file");
-
-    let both = Inputs {
-        file: Some("num.partitions=3"),
-        has_local_data: true,
-        has_default_data: true,
-        ..Inputs::default()
-    };
-    let loaded = load(&both).unwrap();
-    assert_eq!(loaded.config.log_dirs, ["/tmp/kafka-logs"]);
-    assert!(loaded.warnings[0].contains("./data also holds"), "{:?}", loaded.warnings);
+/// Returns the log directories, the bound host and the warnings of a node with this file and data.
+fn placement(
+    file: &str,
+    has_local_data: bool,
+    has_default_data: bool,
+) -> (String, String, Vec<String>) {
+    let inputs = Inputs { file: Some(file), has_local_data, has_default_data, ..Inputs::default() };
+    let Loaded { config, warnings, .. } = load(&inputs).unwrap();
+    (config.log_dirs.join(","), config.listeners.bound[0].host.clone(), warnings)
 }
 
 #[test]
-fn unknown_name_is_a_warning_in_a_file_and_an_error_in_a_flag() {
-    let loaded = file("log.retention.hour=1\nzookeeper.connect=z:2181\nfoo=1\n").unwrap();
-    assert_eq!(loaded.warnings.len(), 3);
-    assert!(loaded.warnings[0].contains("log.retention.hours"), "{:?}", loaded.warnings);
-    assert!(loaded.warnings[0].contains("line 1"), "{:?}", loaded.warnings);
-    assert!(loaded.warnings[1].contains("no longer"), "{:?}", loaded.warnings);
-
-    // Topic setting names in a broker's file are a common mistake.
-    let loaded = file("segment.bytes=250000000\nconsumer.session.timeout.ms=50000").unwrap();
-    for (warning, suggestion) in
-        loaded.warnings.iter().zip(["log.segment.bytes", "group.consumer.session.timeout.ms"])
-    {
-        assert!(warning.ends_with(&format!("did you mean {suggestion}?")), "{warning}");
+fn file_that_describes_no_kafka_node_changes_only_what_it_names() {
+    for (file, dirs, host, warning_count) in [
+        ("", "data", "127.0.0.1", 0),
+        ("num.partitions=3", "data", "127.0.0.1", 0),
+        ("log.dirs=/d", "/d", "127.0.0.1", 0),
+        ("listeners=PLAINTEXT://h:1", "data", "h", 0),
+        ("node.id=2", "data", "127.0.0.1", 1),
+    ] {
+        let (found_dirs, found_host, warnings) = placement(file, false, false);
+        assert_eq!(
+            (&*found_dirs, &*found_host, warnings.len()),
+            (dirs, host, warning_count),
+            "{file}"
+        );
     }
-    assert_eq!(loaded.warnings.len(), 2);
+}
 
-    let flags =
-        Flags { set: vec![("log.retention.hour".to_owned(), "1".to_owned())], ..Flags::default() };
-    let error = load(&Inputs { flags, ..Inputs::default() }).unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "log.retention.hour (flag): unknown setting; did you mean log.retention.hours?"
-    );
+#[test]
+fn file_of_a_kafka_node_gets_kafkas_defaults_with_warnings() {
+    for file in ["process.roles=broker", "zookeeper.connect=z:2181"] {
+        let (dirs, host, warnings) = placement(file, false, false);
+        assert_eq!((dirs.as_str(), host.as_str()), ("/tmp/kafka-logs", ""));
+        let warnings = warnings.concat();
+        assert!(warnings.contains("log.dirs is not set") && warnings.contains("every interface"));
+    }
+}
+
+#[test]
+fn existing_data_is_used_or_named() {
+    assert_eq!(placement("process.roles=broker", true, false).0, "data");
+
+    let (dirs, host, warnings) = placement("num.partitions=3", false, true);
+    assert_eq!((dirs.as_str(), host.as_str()), ("/tmp/kafka-logs", "127.0.0.1"));
+    assert!(warnings[0].contains("/tmp/kafka-logs") && warnings[1].contains("only this host"));
+
+    let (dirs, _, warnings) = placement("num.partitions=3", true, true);
+    assert_eq!(dirs, "/tmp/kafka-logs");
+    assert!(warnings[0].contains("./data also holds"), "{warnings:?}");
+
+    let without_file = load(&Inputs { has_default_data: true, ..Inputs::default() }).unwrap();
+    assert!(without_file.warnings[0].contains("--data-dir /tmp/kafka-logs"));
+}
+
+#[test]
+fn near_miss_in_a_file_stops_the_start_with_the_suggestion() {
+    for (name, meant) in [
+        ("log.retention.hour", "log.retention.hours"),
+        ("log.retention.days", "log.retention.hours"),
+        ("Log_Retention_Hours", "log.retention.hours"),
+        ("KAFKA_LOG_RETENTION_HOURS", "log.retention.hours"),
+        ("log.retention.hours720", "log.retention.hours"),
+        ("\u{feff}log.dirs", "log.dirs"),
+        ("retention.ms", "log.retention.ms"),
+        ("super.user", "super.users"),
+        ("authorizer.class", "authorizer.class.name"),
+        ("authorizer.name", "authorizer.class.name"),
+        ("millrace.admin.pasword", "millrace.admin.password"),
+        ("milrace.durability", "millrace.durability"),
+        ("admin.password", "millrace.admin.password"),
+        ("listener.name.out.ssl.client.auht", "ssl.client.auth"),
+        ("listener.name.out.plain.sasl.jass.config", "sasl.jaas.config"),
+        ("listeners.name.out.ssl.client.auth", "listener.name.LISTENER.SETTING"),
+        ("config.providers.file.param.allowed.path", "param.allowed.paths"),
+    ] {
+        let message = file(&format!("{name}=1")).unwrap_err().to_string();
+        assert_eq!(message, format!("line 1 of the file: unknown setting; did you mean {meant}?"));
+    }
+
+    let message = file("millrace.turbo.mode.enable=1\nnum.partitons=3").unwrap_err().to_string();
+    assert!(message.starts_with("line 1 of the file: unknown setting. line 2"), "{message}");
+}
+
+#[test]
+fn settings_of_older_versions_vendors_and_clients_are_only_reported() {
+    for name in [
+        "auto.include.jmx.reporter",
+        "broker.id.generation.enable",
+        "confluent.balancer.enable",
+        "confluent.metrics.reporter.bootstrap.servers",
+        "controller.message.queue.size",
+        "cruise.control.metrics.topic",
+        "fetch.min.bytes",
+        "group.coordinator.new.enable",
+        "kafka.csv.metrics.dir",
+        "listener.name.plaintext.oauthbearer.confluent.token.key",
+        "log.cleanup.interval.mins",
+        "log.delete.delay.ms",
+        "log.message.timestamp.difference.max.ms",
+        "max.message.bytes",
+        "offsets.commit.required.acks",
+        "remote.log.msk.disable.policy",
+        "replica.lag.max.messages",
+        "security.protocol",
+        "session.timeout.ms",
+        "ssl.keystore.filename",
+        "zookeeper.ssl.keystore.password",
+    ] {
+        let loaded = file(&format!("{name}=1")).unwrap_or_else(|error| panic!("{name}: {error}"));
+        assert_eq!(loaded.statics.get(name), None);
+        assert!(loaded.warnings[0].contains("line 1 of the file"), "{:?}", loaded.warnings);
+    }
+
+    let warnings =
+        file("zookeeper.connect=z:2181\nconsumer.session.timeout.ms=1").unwrap().warnings;
+    assert!(warnings[0].starts_with("zookeeper.connect") && warnings[0].contains("no longer"));
+    assert!(warnings[1].ends_with("did you mean group.consumer.session.timeout.ms?"));
+}
+
+#[test]
+fn only_a_misspelled_variable_stops_the_start() {
+    let start = |variable: &str| {
+        let variables = environment(&[(variable, "1")]);
+        load(&Inputs { environment: &variables, ..Inputs::default() }).map(drop)
+    };
+
+    for variable in [
+        "KAFKA_LOG_RETENTION_HOUR",
+        "KAFKA_CFG_AUTHORIZER_CLASS",
+        "KAFKA_MILLRACE_TURBO",
+        "MILLRACE_ADMIN_PASWORD",
+        "MILLRACE_SHARD",
+    ] {
+        let message = start(variable).unwrap_err().to_string();
+        assert!(message.starts_with(&format!("environment variable {variable}: unknown")));
+    }
+
+    for variable in [
+        "KAFKA_ADVERTISED_LISTENERS_2",
+        "KAFKA_BROKERS",
+        "KAFKA_BROKER_IP",
+        "KAFKA_CLIENT_USERS",
+        "KAFKA_ENABLE_KRAFT",
+        "KAFKA_HOME",
+        "KAFKA_KEYSTORE_PASSWORD",
+        "KAFKA_LOGS_DIR",
+        "KAFKA_NODE_IP",
+        "KAFKA_PORT_9092_TCP",
+        "KAFKA_REPLICATION_FACTOR",
+        "KAFKA_REQUEST_TIMEOUT",
+        "KAFKA_SASL_MECHANISM",
+        "KAFKA_SASL_PROTOCOL",
+        "KAFKA_TLS_CLIENT_AUTH",
+        "MILLRACE_ARGS",
+        "MILLRACE_JOBS",
+        "MILLRACE_PORT",
+        "MILLRACE_SERVICE_HOST",
+        "MILLRACE_VERSION",
+    ] {
+        assert_eq!(start(variable), Ok(()), "{variable}");
+    }
+}
+
+#[test]
+fn every_unknown_name_in_a_flag_stops_the_start() {
+    for (name, expected) in [
+        ("log.retention.hour", "--set: unknown setting; did you mean log.retention.hours?"),
+        ("confluent.license", "--set confluent.license: unknown setting."),
+    ] {
+        let flags = Flags { set: vec![(name.to_owned(), "1".to_owned())], ..Flags::default() };
+        assert_eq!(load(&Inputs { flags, ..Inputs::default() }).unwrap_err().to_string(), expected);
+    }
+}
+
+#[test]
+fn only_a_value_other_than_the_default_turns_a_feature_off() {
+    for (name, default, other) in [
+        ("replica.lag.time.max.ms", "30s", "10000"),
+        ("broker.session.timeout.ms", "9000 ", "18000"),
+        ("controller.quorum.fetch.timeout.ms", "02000", "5000"),
+        ("replica.fetch.max.bytes", "1048576", "2097152"),
+        ("replica.fetch.response.max.bytes", "10485760", "2097152"),
+        ("socket.send.buffer.bytes", "102400", "1048576"),
+        ("socket.receive.buffer.bytes", "102400", "1048576"),
+        ("log.segment.bytes", "1073741824", "536870912"),
+        ("log.roll.hours", "168", "24"),
+    ] {
+        let restated = file(&format!("{name}={default}")).unwrap();
+        assert!(!restated.statics.differs_from_default(name), "{name}");
+        assert_eq!(restated.disabled_features, [""; 0]);
+
+        let lines = file(&format!("{name}={other}")).unwrap().disabled_features;
+        let start = format!("{name}={other} (line 1 of the file) turns off");
+        assert!(matches!(&lines[..], [line] if line.starts_with(&start)), "{lines:?}");
+    }
+
+    for text in [
+        "socket.send.buffer.bytes=-1",
+        "log.segment.bytes=10485760",
+        "log.roll.ms=604800000\nlog.roll.hours=1",
+        "replica.lag.time.max.ms=10000\nmillrace.slow.follower.ms=0",
+    ] {
+        assert_eq!(file(text).unwrap().disabled_features, [""; 0], "{text}");
+    }
 }
 
 #[test]

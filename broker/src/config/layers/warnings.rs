@@ -1,17 +1,28 @@
-//! Warnings about settings that are valid but probably unintended.
+//! Messages about settings that are valid but probably unintended.
 
 use millrace_replication::config_key::{Status, split_list};
 
 use super::{Inputs, LISTENER_PREFIX, Origin, Setting, Statics, any_key, base_name};
 use crate::config::listeners::Listeners;
-use crate::config::tables::{BROKER, group_synonym, topic_synonym};
-use millrace_text::nearest;
+use crate::config::{View, setting, topic};
 
-/// Warns about Kafka defaults that apply because a file omits a setting and that differ from the
-/// defaults without a file.
+/// Warns about a default directory or listener that the operator may not expect.
 pub(super) fn surprising_defaults(statics: &Statics, inputs: &Inputs<'_>) -> Vec<String> {
     let is_set = |name: &str| statics.get(name).is_some();
+    let is_local =
+        |name: &str| statics.settings.get(name).is_some_and(|set| set.origin == Origin::Local);
     let mut warnings = Vec::new();
+
+    if is_local("log.dirs") && inputs.has_default_data && !inputs.has_local_data {
+        warnings.push(
+            "log.dirs is not set: the broker starts empty in ./data, although /tmp/kafka-logs \
+             holds broker data; to use that, pass --data-dir /tmp/kafka-logs"
+                .to_owned(),
+        );
+    }
+    if inputs.file.is_none() {
+        return warnings;
+    }
 
     if !is_set("log.dirs") && !is_set("log.dir") {
         let local = if inputs.has_local_data {
@@ -20,20 +31,79 @@ pub(super) fn surprising_defaults(statics: &Statics, inputs: &Inputs<'_>) -> Vec
             ""
         };
         warnings.push(format!(
-            "log.dirs is not set: with a configuration file the data is in /tmp/kafka-logs, as \
-             in Kafka, and a reboot may delete it{local}; set log.dirs, or pass --data-dir"
+            "log.dirs is not set: the data is in Kafka's default directory, /tmp/kafka-logs, \
+             and a reboot may delete it{local}; set log.dirs, or pass --data-dir"
         ));
     }
 
     if !is_set("listeners") {
         warnings.push(
-            "listeners is not set: with a configuration file the broker listens on port 9092 of \
+            "listeners is not set: the broker listens on port 9092 of \
              every interface, as in Kafka; to allow only local clients, set \
              listeners=PLAINTEXT://127.0.0.1:9092, or pass --listen 127.0.0.1:9092"
                 .to_owned(),
         );
     }
+
+    let may_have_peers = ["broker.id", "millrace.join", "node.id"].into_iter().any(is_set);
+    if is_local("listeners") && (may_have_peers || !is_set("log.dirs")) {
+        warnings.push(
+            "listeners is not set: only this host can connect; for other hosts, set \
+             listeners=PLAINTEXT://:9092"
+                .to_owned(),
+        );
+    }
     warnings
+}
+
+/// Names each setting that turns off something that Millrace does by default.
+pub(super) fn disabled_features(statics: &Statics) -> Vec<String> {
+    let view = View::of(statics);
+    let detects_slow_nodes = view.number(setting!("millrace.slow.follower.ms")) > 0
+        && view.number(setting!("millrace.stall.timeout.ms")) > 0;
+    let is_fixed = |key| view.number(key) > 0;
+    let has_large_segments =
+        view.number(setting!("log.segment.bytes")) > i64::from(topic::COMPRESSED_SEGMENT_BYTES);
+    let has_roll_time = !topic::is_default(&view, None, "segment.ms");
+
+    let features = [
+        ("replica.lag.time.max.ms", detects_slow_nodes, "the early removal of slow followers"),
+        ("broker.session.timeout.ms", detects_slow_nodes, "the early fence of silent brokers"),
+        (
+            "controller.quorum.fetch.timeout.ms",
+            detects_slow_nodes,
+            "the early election that replaces a slow controller",
+        ),
+        ("replica.fetch.max.bytes", true, "the growth of fetches from distant nodes"),
+        ("replica.fetch.response.max.bytes", true, "larger responses from distant nodes"),
+        (
+            "socket.send.buffer.bytes",
+            is_fixed(setting!("socket.send.buffer.bytes")),
+            "the kernel's sizing of send buffers",
+        ),
+        (
+            "socket.receive.buffer.bytes",
+            is_fixed(setting!("socket.receive.buffer.bytes")),
+            "the kernel's sizing of receive buffers",
+        ),
+        ("log.segment.bytes", has_large_segments, topic::SMALL_SEGMENTS),
+        ("log.roll.ms", has_roll_time, topic::EARLY_CLOSE),
+        (
+            "log.roll.hours",
+            has_roll_time && statics.get("log.roll.ms").is_none(),
+            topic::EARLY_CLOSE,
+        ),
+    ];
+
+    let disabled = features
+        .into_iter()
+        .filter(|(name, applies, _)| *applies && statics.differs_from_default(name));
+    disabled
+        .filter_map(|(name, _, feature)| {
+            let Setting { value, origin } = statics.settings.get(name)?;
+            Some(format!("{name}={} ({origin}) turns off {feature}", value.trim()))
+        })
+        .collect()
 }
 
 /// Warns about settings for a listener that does not exist. Kafka expects the listener name in
@@ -80,46 +150,6 @@ pub(super) fn without_tls(statics: &Statics, listeners: &Listeners) -> Option<St
         setting.origin
     ))
 }
-
-/// Returns the warning for an unknown name, with a suggestion if there is one.
-pub(super) fn unknown(name: &str, origin: &Origin) -> String {
-    let hint = if REMOVED.contains(&name) {
-        "; Kafka 4 no longer has it".to_owned()
-    } else if let Some(nearest) = suggestion(name) {
-        format!("; did you mean {nearest}?")
-    } else {
-        String::new()
-    };
-    format!("{name} ({origin}): unknown setting{hint}")
-}
-
-/// Returns the broker setting that was probably meant. For a topic or group setting, that is the
-/// broker setting that supplies its default.
-pub(super) fn suggestion(name: &str) -> Option<&'static str> {
-    let synonym = topic_synonym(name).or_else(|| group_synonym(name));
-    synonym.or_else(|| nearest(name, BROKER.iter().map(|key| key.name)))
-}
-
-/// Kafka 3 settings that were removed but are still common in configuration files.
-const REMOVED: [&str; 17] = [
-    "control.plane.listener.name",
-    "controlled.shutdown.max.retries",
-    "controlled.shutdown.retry.backoff.ms",
-    "inter.broker.protocol.version",
-    "leader.imbalance.per.broker.percentage",
-    "log.message.downconversion.enable",
-    "log.message.format.version",
-    "log.message.timestamp.difference.max.ms",
-    "password.encoder.secret",
-    "reserved.broker.max.id",
-    "zookeeper.clientCnxnSocket",
-    "zookeeper.connect",
-    "zookeeper.connection.timeout.ms",
-    "zookeeper.max.in.flight.requests",
-    "zookeeper.metadata.migration.enable",
-    "zookeeper.session.timeout.ms",
-    "zookeeper.set.acl",
-];
 
 /// Whether a value is enclosed in quotes.
 pub(super) fn is_quoted(value: &str) -> bool {

@@ -495,7 +495,7 @@ pub const BROKER: &[ConfigKey] = keys! {
     "millrace.scrub.interval.ms" Long Some("604800000"), AtLeast(100), ClusterWide, Used,
         "Minimum time between the starts of two scrub passes, in milliseconds; the first pass starts within a minute of the broker's start.";
     "millrace.segment.compression" String Some("none"), OneOf(&["none", "zstd"]), ClusterWide, Used,
-        "Whether each replica compresses its closed segments; clients read the original bytes. Unless their limits are set, segments then close at 128 MiB or after 6 hours. Compacted and internal topics ignore it.";
+        "Whether each replica compresses its closed segments; clients read the original bytes. While their limits have the default values, segments then close at 128 MiB or after 6 hours. Compacted and internal topics ignore it.";
     "millrace.segment.compression.lag.ms" Long Some("300000"), AtLeast(0), ClusterWide, Used,
         "Time after its last write at which a closed segment is compressed, in milliseconds. A replica that catches up or lacks space does not wait.";
     "millrace.shard.listeners" String Some(""), Any, ReadOnly, Used,

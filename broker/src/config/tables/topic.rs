@@ -65,7 +65,7 @@ pub const TOPIC: &[ConfigKey] = keys! {
     "millrace.retention.min.ms" Long Some("0"), AtLeast(-1), ClusterWide, Used,
         "Time after its write during which retention by disk does not delete a record, in milliseconds. -1 exempts the topic. It does not limit retention.ms or retention.bytes.";
     "millrace.segment.compression" String Some("none"), OneOf(&["none", "zstd"]), ClusterWide, Used,
-        "Whether each replica compresses its closed segments; clients read the original bytes. Unless their limits are set, segments then close at 128 MiB or after 6 hours. Compacted and internal topics ignore it.";
+        "Whether each replica compresses its closed segments; clients read the original bytes. While their limits have the default values, segments then close at 128 MiB or after 6 hours. Compacted and internal topics ignore it.";
     "millrace.segment.compression.lag.ms" Long Some("300000"), AtLeast(0), ClusterWide, Used,
         "Time after its last write at which a closed segment is compressed, in milliseconds. A replica that catches up or lacks space does not wait.";
     "millrace.validation" String Some("full"), OneOf(&["header", "full"]), ClusterWide, Used,

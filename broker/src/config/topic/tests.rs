@@ -79,3 +79,23 @@ fn flushing_each_message_is_a_durability_contract_unless_one_is_set() {
         assert_eq!(resolve([("millrace.durability", text)], &[]).durability, contract);
     }
 }
+
+#[test]
+fn restated_defaults_keep_the_small_segments_of_a_compressed_topic() {
+    let statics = Statics::of([("log.segment.bytes", "1073741824"), ("log.roll.hours", "168")]);
+    let view = View::of(&statics);
+    let compressed = ("millrace.segment.compression", "zstd");
+    let copied = [compressed, ("segment.bytes", "1073741824"), ("segment.ms", "604800000")];
+
+    for own in [overrides(&[compressed]), overrides(&copied)] {
+        assert_eq!(compressed_segment_bytes(&view, Some(&own)), Some(128 << 20));
+        assert!(is_default(&view, Some(&own), "segment.ms"));
+        assert_eq!(disabled_features(&view, Some(&own)), [""; 0]);
+    }
+
+    let chosen =
+        overrides(&[compressed, ("segment.bytes", "536870912"), ("segment.ms", "86400000")]);
+    assert_eq!(compressed_segment_bytes(&view, Some(&chosen)), None);
+    assert!(!is_default(&view, Some(&chosen), "segment.ms"));
+    assert_eq!(disabled_features(&view, Some(&chosen)).len(), 2);
+}

@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 
 use millrace_replication::image::Partition;
 use millrace_replication::record::NO_LEADER_CHANGE;
-use millrace_replication::{BrokerId, Image, ImageDelta, Record};
+use millrace_replication::{BrokerId, Image, ImageDelta, Record, ResourceType};
 use tracing::{Level, debug, enabled, event, info};
 
+use crate::config::{topic, topic_config};
 use crate::logging::{BURST_LINES_MAX, Tally, target};
 use crate::shard::context::{Context, Control, Phase};
 
@@ -215,6 +216,9 @@ pub(crate) fn log_image(cx: &Context, image: &Image, delta: &ImageDelta) {
     );
     for resource in &delta.configs {
         debug!(target: target::CONFIG, kind = ?resource.kind, name = resource.name, "applying changed settings");
+        if resource.kind == ResourceType::Topic && cx.phase >= Phase::Serving {
+            log_disabled_features(cx, image, &resource.name);
+        }
     }
 
     // The active controller has logged its changes, and a starting node may still be catching up.
@@ -234,6 +238,18 @@ pub(crate) fn log_image(cx: &Context, image: &Image, delta: &ImageDelta) {
         }
     }
     history.log();
+}
+
+/// Logs what a topic's settings in `image` turn off, unless they did so before.
+fn log_disabled_features(cx: &Context, image: &Image, name: &str) {
+    let lines = |image: &Image| {
+        topic::disabled_features(&topic_config::view(&cx.setup, image), image.topic_config(name))
+    };
+
+    let before = lines(&cx.image);
+    for line in lines(image).iter().filter(|line| !before.contains(line)) {
+        info!(target: target::CONFIG, topic = name, "{line}");
+    }
 }
 
 #[cfg(test)]

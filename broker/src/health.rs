@@ -78,12 +78,12 @@ impl StallTimeout {
     }
 }
 
-/// Returns `millrace.slow.follower.ms`, or `None` if slow nodes are not detected. An explicit value of
-/// the `kafka_timeout` that the caller would shorten keeps its meaning.
+/// Returns `millrace.slow.follower.ms`, or `None` if slow nodes are not detected. The
+/// `kafka_timeout` that the caller would shorten keeps its meaning unless it has its default value.
 pub(crate) fn slow_follower_ms(setup: &Setup, kafka_timeout: &str) -> Option<u64> {
     let ms = View::of(&setup.statics).unsigned(setting!("millrace.slow.follower.ms"));
-    let is_explicit = setup.statics.get(kafka_timeout).is_some();
-    (ms > 0 && !is_explicit && StallTimeout::of(setup).is_some()).then_some(ms)
+    let is_chosen = setup.statics.differs_from_default(kafka_timeout);
+    (ms > 0 && !is_chosen && StallTimeout::of(setup).is_some()).then_some(ms)
 }
 
 /// What a resource has done since the previous observation.

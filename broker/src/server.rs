@@ -331,17 +331,18 @@ fn driver_config(
     let defaults = DriverConfig::default();
 
     // Kafka's default of 100 KiB more than doubles the cost per byte, so the kernel chooses the
-    // size unless one is configured.
+    // size unless another one is configured.
     let bytes = |name: &str, configured: Option<i32>| {
-        let requested = loaded.statics.get(name).and(configured);
+        let requested = configured.filter(|_| loaded.statics.differs_from_default(name));
         requested.and_then(|bytes| u32::try_from(bytes).ok())
     };
 
     // Kafka's default of 50 is too small for a burst of clients. A client that finds the queue full
     // retries only after a second.
-    let backlog = match loaded.statics.get("socket.listen.backlog.size") {
-        Some(_) => u16::try_from(config.connections.backlog).unwrap_or(u16::MAX),
-        None => defaults.backlog,
+    let backlog = if loaded.statics.differs_from_default("socket.listen.backlog.size") {
+        u16::try_from(config.connections.backlog).unwrap_or(u16::MAX)
+    } else {
+        defaults.backlog
     };
 
     let receive_buffer_bytes = u32::try_from(view.number(setting!("millrace.io.buffer.bytes")))

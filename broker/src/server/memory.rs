@@ -32,7 +32,7 @@ pub(super) fn budgets(loaded: &Loaded, shards: u16) -> Memory {
         );
     }
 
-    let is_autotuned = loaded.statics.get("socket.receive.buffer.bytes").is_none()
+    let is_autotuned = !loaded.statics.differs_from_default("socket.receive.buffer.bytes")
         || loaded.config.connections.receive_buffer_bytes.is_none();
     let mut memory = Memory {
         autotuned_receive_bytes: is_autotuned.then(autotuned_receive_bytes),

@@ -547,16 +547,12 @@ impl MetadataMut<'_> {
     /// Reports to Raft that a node is late as a follower. If it leads the quorum and a majority of the
     /// voters finds it late, they elect another without waiting for the fetch timeout.
     pub(crate) fn suspect_voter(&mut self, id: BrokerId) {
-        let is_explicit = self
-            .cx
-            .setup
-            .statics
-            .get(setting!("controller.quorum.fetch.timeout.ms").name())
-            .is_some();
+        let timeout = setting!("controller.quorum.fetch.timeout.ms");
+        let is_chosen = self.cx.setup.statics.differs_from_default(timeout.name());
         let Some(quorum) = &mut self.state.quorum else { return };
         let Some(log) = quorum.log() else { return };
 
-        if !is_explicit && log.suspect(self.cx.now, &mut self.cx.ops, id) {
+        if !is_chosen && log.suspect(self.cx.now, &mut self.cx.ops, id) {
             quorum.suspected_until = self.cx.now.mono.plus_ms(SUSPECTED_MS);
             self.settle_quorum();
         }

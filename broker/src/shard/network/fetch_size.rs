@@ -69,12 +69,12 @@ impl LinkSpeed {
     #[inline]
     pub(super) fn fetch_size(&self, setup: &Setup, memory_bytes: usize) -> FetchSize {
         let configured = u64::from(setup.replicas.response_bytes_max.unsigned_abs());
-        let is_set = |name| setup.statics.get(name).is_some();
+        let is_chosen = |name| setup.statics.differs_from_default(name);
 
         let mut filling = self.filling_bytes().min(GROWTH_MAX * configured);
-        if filling <= BYTES_MIN || is_set("replica.fetch.max.bytes") {
+        if filling <= BYTES_MIN || is_chosen("replica.fetch.max.bytes") {
             filling = 0;
-        } else if is_set("replica.fetch.response.max.bytes") {
+        } else if is_chosen("replica.fetch.response.max.bytes") {
             filling = filling.min(configured);
         }
 

@@ -98,7 +98,7 @@ pub fn short_outages(seed: u64) -> Result<(), String> {
     let mut cluster = new_cluster(seed);
     for node in &mut cluster.nodes {
         // By default, a broker that no node reaches is fenced before its session ends.
-        node.overrides.push(("broker.session.timeout.ms", "9000".to_owned()));
+        node.overrides.push(("broker.session.timeout.ms", "9001".to_owned()));
     }
     let victim = choose_victim(&mut cluster, seed)?;
     set_round_trip(&mut cluster, victim, 600 * MS);

@@ -55,8 +55,8 @@ fn planned_change_of_leader_loses_no_acknowledged_record() {
 }
 
 #[test]
-fn stuttering_node_delays_writes_if_the_detection_is_off_or_the_lag_limit_is_explicit() {
-    for setting in [("millrace.slow.follower.ms", "0"), ("replica.lag.time.max.ms", "30000")] {
+fn stuttering_node_delays_writes_if_the_detection_is_off_or_the_lag_limit_is_not_the_default() {
+    for setting in [("millrace.slow.follower.ms", "0"), ("replica.lag.time.max.ms", "31000")] {
         let violation = slow_nodes::play_with(0, &[setting], None).violation;
         assert!(violation.is_some_and(|text| text.contains("a write still waits")), "{setting:?}");
     }
@@ -75,8 +75,24 @@ fn stuttering_node_is_removed_on_a_slow_host() {
 }
 
 #[test]
-fn frozen_node_keeps_an_explicit_session() {
+fn frozen_node_keeps_a_session_that_is_not_the_default() {
     let violation =
         slow_nodes::play_with(3, &[("broker.session.timeout.ms", "20000")], None).violation;
-    assert!(violation.is_some_and(|text| text.contains("is not fenced after")));
+    assert!(
+        violation.as_ref().is_some_and(|text| text.contains("is not fenced after")),
+        "{violation:?}"
+    );
+}
+
+#[test]
+fn restated_default_timeouts_keep_the_detection_of_slow_nodes() {
+    let defaults = [
+        ("replica.lag.time.max.ms", "30000"),
+        ("broker.session.timeout.ms", "9000"),
+        ("controller.quorum.fetch.timeout.ms", "2000"),
+    ];
+    // A node stutters with the first seed, and freezes with the second.
+    for seed in [0, 3] {
+        assert_eq!(slow_nodes::play_with(seed, &defaults, None).violation, None, "{seed}");
+    }
 }

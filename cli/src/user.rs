@@ -42,7 +42,7 @@ pub enum User {
     /// List the SCRAM and PLAIN users.
     #[command(after_help = examples!["user list"])]
     List(List),
-    /// Delete SCRAM users, and fail if one can still log in. Existing connections stay authenticated.
+    /// Delete SCRAM users, and fail if one can still log in. Their connections are closed.
     #[command(after_help = examples!["user delete alice"])]
     Delete(Delete),
 }
@@ -296,13 +296,12 @@ fn delete(client: &mut Client, logins: &Logins, name: &str) -> Result<(), CliErr
         .hint("move the nodes to a new user first"));
     }
 
-    let remaining = logins.remaining(name);
     let mechanisms = match mechanisms_of(client, name) {
         Err(error) if error.code == Some(ErrorCode::ResourceNotFound) => {
             let code = ErrorCode::ResourceNotFound.code();
             let reason = Some("there is no such user");
             let unknown = CliError::broker(format_args!("user {name}"), code, reason);
-            return Err(remaining.unwrap_or(unknown));
+            return Err(logins.remaining(name).unwrap_or(unknown));
         }
         result => result?,
     };
@@ -310,5 +309,8 @@ fn delete(client: &mut Client, logins: &Logins, name: &str) -> Result<(), CliErr
     let deletion = |mechanism| ScramCredentialDeletion { name: name.to_owned(), mechanism };
     let deletions = mechanisms.into_iter().map(deletion).collect();
     change(client, &AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() })?;
+
+    // The controller has deleted the user's delegation tokens too.
+    let remaining = logins.without(LoginKind::DelegationToken).remaining(name);
     remaining.map_or(Ok(()), |error| Err(error.hint("its SCRAM credentials were deleted")))
 }

@@ -150,6 +150,9 @@ impl Probe {
             body.map_err(|error| {
                 let advice = if matches!(error, ureq::Error::StatusCode(401)) {
                     "; see --admin-password-file"
+                } else if matches!(error, ureq::Error::StatusCode(403)) {
+                    "; the node needs millrace.admin.password to serve other hosts, or this host \
+                     name in millrace.admin.allowed.hosts"
                 } else {
                     ""
                 };

@@ -93,6 +93,11 @@ impl Logins {
         Some(remedies.into_iter().fold(error, CliError::hint))
     }
 
+    /// Returns the entries of all other kinds.
+    pub(super) fn without(&self, kind: LoginKind) -> Self {
+        Self(self.0.iter().filter(|(_, entry)| entry.source != kind.name()).cloned().collect())
+    }
+
     fn of_kind(&self, kind: LoginKind) -> impl Iterator<Item = &(i32, SettingReport)> {
         self.0.iter().filter(move |(_, entry)| entry.source == kind.name())
     }

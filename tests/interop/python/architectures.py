@@ -16,7 +16,7 @@ from ports import free_port
 
 ARM64 = os.environ["MILLRACE_ARM64"]
 # An emulated node can pause for seconds.
-TIMEOUTS = {"broker.session.timeout.ms": 9000, "replica.lag.time.max.ms": 10000}
+TIMEOUTS = {"broker.session.timeout.ms": 9001, "replica.lag.time.max.ms": 10000}
 
 
 def value(number):

@@ -157,7 +157,7 @@ def three_nodes_grow_to_five_and_lose_one(cluster):
     cluster.settings.update({
         "millrace.balancer.interval.ms": 1000 * INTERVAL_SECONDS, "millrace.balancer.down.timeout.ms": 15_000,
         "millrace.balancer.bytes.per.second": 5_000_000, "log.flush.start.offset.checkpoint.interval.ms": 250,
-        "min.insync.replicas": 2, "broker.session.timeout.ms": 9000, "replica.lag.time.max.ms": 10_000})
+        "min.insync.replicas": 2, "broker.session.timeout.ms": 9001, "replica.lag.time.max.ms": 10_000})
     for _ in range(3):
         cluster.add(shards=1)
     cluster.grow(3)
@@ -194,7 +194,7 @@ def retention_under_a_constant_load_moves_nothing(cluster: Cluster) -> None:
     cluster.settings |= {
         "millrace.balancer.interval.ms": 1000, "log.flush.start.offset.checkpoint.interval.ms": 250,
         "log.retention.check.interval.ms": 500, "log.initial.task.delay.ms": 0, "millrace.balancer.mode": "off",
-        "broker.session.timeout.ms": 9000, "replica.lag.time.max.ms": 10_000}
+        "broker.session.timeout.ms": 9001, "replica.lag.time.max.ms": 10_000}
     nodes = [cluster.add(shards=1) for _ in range(5)]
     placement = [[nodes[(first + step) % 5] for step in range(3)] for first in range(20)]
     cluster.topic(*placement, segment_bytes=1 << 20, retention_bytes=1 << 20, file_delete_delay_ms=0)

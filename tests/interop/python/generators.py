@@ -46,7 +46,7 @@ def consumer_perf(it: Cluster, node: Node, flags: str) -> list[dict[str, float]]
 
 
 def openmessaging_settings_run_on_three_nodes(it: Cluster) -> None:
-    it.settings = {"replica.lag.time.max.ms": 30000, "broker.session.timeout.ms": 9000}
+    it.settings = {"replica.lag.time.max.ms": 30001, "broker.session.timeout.ms": 9001}
     it.grow(3)
     files = Path(INTEROP, "../../bench-harness/openmessaging")
     pairs = list(zip(sorted(files.glob("drivers/*")), itertools.cycle(sorted(files.glob("workloads/*")))))

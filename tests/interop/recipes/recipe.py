@@ -40,7 +40,7 @@ class Recipe:
         self.cluster = Cluster(directory, "cluster")
         self.checks = self.cluster.checks
         self.cluster.settings = {
-            "transaction.state.log.num.partitions": 3, "replica.lag.time.max.ms": 30000, "millrace.shards": 1,
+            "transaction.state.log.num.partitions": 3, "replica.lag.time.max.ms": 30001, "millrace.shards": 1,
         }
         for port in (9092, 9093, 9094):
             node = self.cluster.node()

@@ -468,7 +468,7 @@ impl Shard {
             ReplicaNotice::SlowFollowers(slow) => self.metadata().report_slow_followers(slow),
             ReplicaNotice::LeaseUsed => self.metadata().on_lease_used(),
             ReplicaNotice::LeaseReleased(number, lagging) => {
-                self.metadata().on_lease_released(from, number, lagging)
+                self.metadata().on_lease_released(from, number, lagging);
             }
             ReplicaNotice::FencingNeeded => self.metadata().request_fencing(),
         }

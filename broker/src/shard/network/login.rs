@@ -37,7 +37,7 @@ enum State {
     #[default]
     New,
     Greeted,
-    Exchange(Exchange),
+    Exchange(Box<Exchange>),
     In,
 }
 
@@ -168,7 +168,7 @@ impl Login {
             is_refused: false,
             uses_delegation_token: false,
         };
-        self.state = State::Exchange(exchange);
+        self.state = State::Exchange(Box::new(exchange));
         Handshake::Begun
     }
 

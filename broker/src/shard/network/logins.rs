@@ -91,7 +91,7 @@ pub(crate) struct LoginFailure {
     user: Option<String>,
     /// The reason for the failure, for the log.
     reason: String,
-    step: Step,
+    step: Box<Step>,
 }
 
 impl LoginFailure {
@@ -101,7 +101,7 @@ impl LoginFailure {
             "Authentication failed during authentication due to invalid credentials with SASL mechanism {}",
             mechanism.name()
         );
-        Self { user, reason: reason.to_owned(), step: Step::Refused(message) }
+        Self { user, reason: reason.to_owned(), step: Box::new(Step::Refused(message)) }
     }
 }
 
@@ -148,7 +148,11 @@ fn read_plain(config: &SaslConfig, token: &[u8]) -> Result<Step, LoginFailure> {
         Ok(()) => Ok(Step::Authenticated(Authenticated::as_user(&user.unwrap_or_default(), None))),
         Err(reason) => {
             let reason = reason.to_string();
-            Err(LoginFailure { user, reason: reason.clone(), step: Step::Refused(reason) })
+            Err(LoginFailure {
+                user,
+                reason: reason.clone(),
+                step: Box::new(Step::Refused(reason)),
+            })
         }
     }
 }
@@ -226,7 +230,7 @@ fn read_bearer(
         }
         Err(reason) => {
             exchange.is_refused = true;
-            let step = Step::More(bearer::REFUSAL.as_bytes().to_vec());
+            let step = Box::new(Step::More(bearer::REFUSAL.as_bytes().to_vec()));
             Err(LoginFailure { user: None, reason: reason.to_string(), step })
         }
     }
@@ -366,7 +370,7 @@ impl Network {
 
         result.unwrap_or_else(|LoginFailure { user, reason, step }| {
             self.record_failed_login(cx, now.mono, key, user.as_deref(), &reason);
-            step
+            *step
         })
     }
 

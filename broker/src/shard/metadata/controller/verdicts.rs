@@ -77,7 +77,7 @@ impl Verdicts {
             match (previous.get(&id).copied(), trouble) {
                 (None, None) | (_, Some(Trouble::Sick)) => continue,
                 (Some(_), None) => {
-                    info!(target: target::CONTROLLER, "broker {id} may lead partitions again")
+                    info!(target: target::CONTROLLER, "broker {id} may lead partitions again");
                 }
                 (before, now) if before == now => {}
                 (_, Some(Trouble::Slow)) => warn!(

@@ -45,8 +45,8 @@ fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
 #[test]
 fn leader_without_a_controller_acknowledges_only_what_its_follower_has() {
     let mut cluster = Cluster::start(5);
-    let (_, voters) = cluster.quorum().unwrap();
-    let replicas: Vec<i32> = (1..=5).filter(|id| !voters.contains(id)).collect();
+    let (controller, _) = cluster.quorum().unwrap();
+    let replicas: Vec<i32> = (1..=5).filter(|id| *id != controller).take(2).collect();
     cluster.client().create_topic_on(PLACED, &replicas, &[]);
     let mut connection = cluster.node(replicas[0]).connect();
     let mut write = |timeout_ms| {
@@ -56,7 +56,9 @@ fn leader_without_a_controller_acknowledges_only_what_its_follower_has() {
     };
     assert_eq!(write(30_000), 0);
 
-    voters.iter().for_each(|id| cluster.node_mut(*id).pause());
+    for id in (1..=5).filter(|id| !replicas.contains(id)) {
+        cluster.node_mut(id).pause();
+    }
     cluster.node(replicas[0]).wait_for_log("event=lease_expired");
     assert_eq!(write(30_000), 0);
 

@@ -170,8 +170,10 @@ fn deletions_list_what_they_remove() {
 
     warns(&broker, "topic trim t:0 --before 1 --execute", &["t-0 loses the offsets 0 to 0"]);
     warns(&broker, "topic alter t --set retention.bytes=1000000", &["it now deletes nothing"]);
-    ok(&broker, "topic alter t --set cleanup.policy=compact");
-    warns(&broker, "topic alter t --set retention.ms=0", &["it now deletes up to 2 records"]);
+    let line = "topic alter t --set retention.ms=0 --set cleanup.policy=compact";
+    warns(&broker, line, &["it now deletes up to 2 records"]);
+    let compacted = broker.run(&words("topic alter t --set retention.bytes=1"), b"");
+    assert!(!text(&compacted.stderr).contains("deletes"), "{compacted:?}");
     warns(&broker, "topic delete t", &["topic t loses up to 2 records"]);
 }
 

@@ -32,9 +32,10 @@ def single() -> None:
     assert release.open_ports() == {9092}
 
     step("an invalid or misspelled setting changes neither the ConfigMap nor the StatefulSet")
-    for name, value in [("num.partitions", "many"), ("millrace.durabilty", "group-commit")]:
+    for name, value, message in [("num.partitions", "many", "num.partitions"),
+                                 ("millrace.durabilty", "group-commit", "did you mean millrace.durability?")]:
         refused("pre-upgrade", release.upgrade, config=config | {name: value})
-        assert name in release.check_log()
+        assert message in release.check_log()
         assert f"{name}={value}" not in json.dumps(release.call("GET", f"{release.core}/configmaps/{release.name}"))
     refused("persistence.disks must stay 2", release.upgrade, persistence={"disks": 1})
     release.upgrade(networkPolicy={"enabled": False})

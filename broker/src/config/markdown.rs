@@ -51,7 +51,7 @@ Variables that set the node's ID, roles or advertised listeners also open all in
 | Name | Result |
 | --- | --- |
 | Any unknown name in `--set`, and any unknown `millrace.*` name in the file | The broker does not start. |
-| A near miss of a known name: one or two wrong letters, other punctuation, or another unit of time. In the file, also a lost word or `=`. | The broker does not start, and suggests the name. |
+| A near miss of a known name: one or two wrong characters, other punctuation, or another unit of time. In the file, also a lost word or `=`. | The broker does not start, and suggests the name. |
 | Any other name, such as a setting of a vendor or of an older Kafka | The broker logs a warning and ignores it. |
 
 A variable with a short name, such as `KAFKA_NODE_IP`, or with a final digit is never taken for a near miss.

@@ -142,7 +142,7 @@ class ScheduleTest(unittest.TestCase):
 
         for mode, result in ("", "passed"), ("--broker", "failed"):
             output = self.soak("seeds", FAILING_MODE=mode).stdout
-            self.assertEqual((output.count(": --all "), self.status("seeds")), (20, [result]))
+            self.assertEqual((output.count(": --all "), self.status("seeds")), (22, [result]))
 
     def test_a_hanging_part_runs_last_the_next_time(self):
         with self.hanging_soak("--within", "600", *PARTS, HANGING="run.sh --test"):

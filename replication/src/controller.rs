@@ -35,7 +35,7 @@ mod tokens;
 mod topics;
 
 pub use acls::{AclFilter, create_acls, delete_acls};
-pub use alter_partition::{IsrChange, alter_partitions};
+pub use alter_partition::{IsrChange, alter_partitions, withhold_elections};
 pub use brokers::{
     BrokerRegistrationRequest, PRODUCER_ID_BLOCK_LEN, ProducerIdBlock, allocate_producer_ids,
     elect_missing_leaders, register_broker,
@@ -136,6 +136,8 @@ pub enum RefusalKind {
     InvalidRequest = 42,
     /// Kafka's `POLICY_VIOLATION` error.
     PolicyViolation = 44,
+    /// Kafka's `OPERATION_NOT_ATTEMPTED` error.
+    OperationNotAttempted = 55,
     /// Kafka's `FENCED_LEADER_EPOCH` error.
     FencedLeaderEpoch = 74,
     /// Kafka's `STALE_BROKER_EPOCH` error.

@@ -90,6 +90,8 @@ pub struct Leading {
     partition_epoch: i32,
     /// The start offset of this leader's epoch.
     epoch_start: i64,
+    /// The offset that a follower must reach to join the ISR, besides the high watermark.
+    join_offset: i64,
     isr: Vec<BrokerId>,
     /// Whether the leader was elected uncleanly. The ISR must not grow until the controller knows
     /// that it has recovered.
@@ -129,6 +131,7 @@ impl Leading {
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
             epoch_start: end,
+            join_offset: end,
             isr: Vec::new(),
             is_recovering: false,
             proposed: None,
@@ -257,6 +260,7 @@ impl Leading {
     /// from the previous leader must not count as having the new records.
     pub fn on_log_end_rewound(&mut self, end: i64) {
         self.epoch_start = self.epoch_start.min(end);
+        self.join_offset = self.join_offset.min(end);
         for follower in self.followers.values_mut() {
             follower.end = follower.end.map(|reported| reported.min(end));
         }
@@ -307,6 +311,12 @@ impl Leading {
     pub fn may_throttle(&self, id: BrokerId) -> bool {
         !self.isr.contains(&id)
             && self.followers.get(&id).is_none_or(|follower| !follower.is_excludable)
+    }
+
+    /// Keeps followers out of the ISR until they reach `end`, below which records may have been acknowledged
+    /// early. The change that adds a follower may also complete a reassignment and elect it.
+    pub fn on_lease_revoked(&mut self, end: i64) {
+        self.join_offset = self.join_offset.max(end);
     }
 
     /// Returns the followers that could be elected, and may lack records before `offset`.
@@ -423,7 +433,7 @@ impl Leading {
             !self.isr.contains(id)
                 && !is_lagging(id)
                 && follower.fetched_ms > 0
-                && follower.has_reached(high_watermark.max(self.epoch_start))
+                && follower.has_reached(high_watermark.max(self.join_offset))
                 && is_eligible(image, *id, follower)
         };
 
@@ -707,6 +717,19 @@ mod tests {
 
         fetch(&mut leading, 2, 150, 150, 5);
         assert!(leading.propose(&image, 150, 150, at(5)).is_some());
+    }
+
+    #[test]
+    fn after_a_revocation_a_follower_joins_only_with_all_acknowledged_records() {
+        let image = image(&[]);
+        let mut leading = Leading::new(ME, &partition(&[1], 0), 100, 1);
+        leading.on_lease_revoked(150);
+
+        fetch(&mut leading, 2, 120, 150, 2);
+        assert_eq!(leading.propose(&image, 150, 120, at(2)), None);
+
+        fetch(&mut leading, 2, 150, 170, 3);
+        assert_eq!(leading.propose(&image, 170, 150, at(3)).as_ref().map(ids), Some(vec![1, 2]));
     }
 
     #[test]

@@ -58,6 +58,23 @@ pub fn alter_partitions(
     Ok(decision)
 }
 
+/// Takes back the changes of a decision that replace the leader `broker`, which proposes them again.
+pub fn withhold_elections(
+    broker: BrokerId,
+    records: &mut Vec<Record>,
+    responses: &mut [Result<Partition, Refusal>],
+) {
+    records.retain(
+        |record| !matches!(record, Record::PartitionChange(change) if deposes(change, broker)),
+    );
+    for response in responses {
+        if response.as_ref().is_err_and(|refusal| refusal.kind == RefusalKind::NewLeaderElected) {
+            let message = "the next leader may lack records that were written with acks=1";
+            *response = refuse(RefusalKind::OperationNotAttempted, message);
+        }
+    }
+}
+
 fn alter_partition(
     state: &ClusterState,
     broker: BrokerId,

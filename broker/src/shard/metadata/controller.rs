@@ -48,7 +48,7 @@ use crate::config::{View, setting, topic_config};
 use crate::logging::target;
 use crate::setup::Setup;
 use crate::shard::context::{
-    AdminRequest, AdminResponse, Charge, MessageBatch, PartitionId, TokenOwner,
+    AdminRequest, AdminResponse, BrokerRequest, Charge, MessageBatch, PartitionId, TokenOwner,
 };
 use crate::shard::metadata::controller::balancer::BalancerHost;
 use crate::shard::metadata::controller::brokers::Brokers;
@@ -97,6 +97,8 @@ struct QueuedRequest {
     ticket: Ticket,
     request: AdminRequest,
     charge: Option<Charge>,
+    /// Whether the request has already waited for a lease.
+    was_parked: bool,
 }
 
 /// A response that has not been sent yet.
@@ -461,7 +463,7 @@ impl Controller {
         request: AdminRequest,
         charge: Option<Charge>,
     ) {
-        self.queue.push_back(QueuedRequest { ticket, request, charge });
+        self.queue.push_back(QueuedRequest { ticket, request, charge, was_parked: false });
         self.process_queue(now, ops);
     }
 
@@ -516,21 +518,33 @@ impl Controller {
             let queued = self.take_request(now)?;
             let cause = Cause::of_request(&self.image, &queued.request);
             let copy = queued.request.copy_if_planned();
-            let (entries, response) = self.decide_queued(now, queued);
+            let was_parked = queued.was_parked;
+            let (mut entries, mut pending) = self.decide_queued(now, queued);
 
-            match copy {
-                Some(request) if !self.admit(now, &entries.records) => {
+            if let Some(request) = copy
+                && !self.admit(now, &entries.records)
+            {
+                // A broker has one AlterPartition in flight, and needs the next one to remove a stuck
+                // successor from the ISR. Such a request waits once, which paces the broker's retries.
+                if was_parked
+                    && let AdminRequest::Brokers(BrokerRequest::AlterPartitions { broker, .. }) =
+                        request
+                    && let AdminResponse::AlteredPartitions(responses) = &mut pending.response
+                {
+                    controller::withhold_elections(broker, &mut entries.records, responses);
+                } else {
+                    let ticket = pending.ticket;
                     self.parked.push(QueuedRequest {
-                        ticket: response.ticket,
+                        ticket,
                         request,
                         charge: None,
+                        was_parked: true,
                     });
-                }
-                Some(_) | None => {
-                    self.explain(&entries.records, cause);
-                    return Some((entries, response));
+                    continue;
                 }
             }
+            self.explain(&entries.records, cause);
+            return Some((entries, pending));
         }
     }
 
@@ -543,7 +557,7 @@ impl Controller {
 
     /// Decides a request. It is refused if a field of its records is too long.
     fn decide_queued(&mut self, now: Now, queued: QueuedRequest) -> (Entries, PendingResponse) {
-        let QueuedRequest { ticket, request, charge } = queued;
+        let QueuedRequest { ticket, request, charge, .. } = queued;
         let mut wait_ms = 0;
         let (entries, response) = self
             .decide(now, request, charge.as_ref(), &mut wait_ms)

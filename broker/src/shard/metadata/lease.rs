@@ -21,25 +21,14 @@ pub(super) const OVERDUE_MS: u64 = 1_000;
 const HEARTBEAT_MS_MAX: u64 = 500;
 /// The lease counts as used for this long after a shard has reported a use.
 const USED_MS: u64 = 300_000;
-/// A change waits for a follower for at most this many times `replica.lag.time.max.ms`. That follower has left
-/// the ISR by then, unless the change itself holds up the request that removes it.
-const RELEASE_LAGS_MAX: u64 = 2;
-
-#[derive(Debug)]
-struct Revocation {
-    since: Mono,
-    /// The followers that lack acknowledged records, for each shard that has confirmed it.
-    lagging: BTreeMap<ShardId, Vec<BrokerId>>,
-    /// Whether the changes have stopped waiting.
-    has_timed_out: bool,
-}
 
 /// The lease as shard 0 knows it.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     used_until: Mono,
-    /// This is set from a revocation until the next grant.
-    revocation: Option<Revocation>,
+    /// This is set from a revocation until the next grant. It has the followers that lack acknowledged
+    /// records, for each shard that has confirmed the revocation.
+    revocation: Option<BTreeMap<ShardId, Vec<BrokerId>>>,
     revocations: u64,
     /// The state and the metadata offset in the last heartbeat, and the end of the lease that it can get.
     sent: (LeaseState, i64),
@@ -53,10 +42,7 @@ impl MetadataMut<'_> {
     fn lease_state(&self) -> LeaseState {
         match &self.state.lease.revocation {
             _ if !self.is_lease_used() => LeaseState::Unused,
-            Some(revocation) if revocation.has_timed_out => LeaseState::Released(Vec::new()),
-            Some(Revocation { lagging, .. })
-                if lagging.len() == usize::from(self.cx.setup.shards) =>
-            {
+            Some(lagging) if lagging.len() == usize::from(self.cx.setup.shards) => {
                 LeaseState::Released(lagging.values().flatten().copied().collect())
             }
             Some(_) | None => LeaseState::Held,
@@ -76,20 +62,6 @@ impl MetadataMut<'_> {
     /// Returns the state to report in a heartbeat that is sent now, after the metadata up to `applied`.
     pub(super) fn request_lease(&mut self, applied: i64) -> LeaseState {
         let now = self.cx.now.mono;
-        let wait_ms_max = self.cx.setup.replicas.lag_ms_max.saturating_mul(RELEASE_LAGS_MAX);
-        let is_waiting = self.lease_state().is_at_risk(|_| true);
-        if let Some(revocation) = &mut self.state.lease.revocation
-            && is_waiting
-            && revocation.since.plus_ms(wait_ms_max) <= now
-        {
-            revocation.has_timed_out = true;
-            warn!(
-                target: target::REPLICATION,
-                "a follower in the ISR has not copied the acknowledged records within {wait_ms_max} ms; a \
-                 change of leader no longer waits for it, and may lose records that were written with acks=1"
-            );
-        }
-
         let state = self.lease_state();
         self.state.lease.sent = (state.clone(), applied);
         self.state.lease.requested_until = now.plus_ms(self.heartbeat_interval_ms() + OVERDUE_MS);
@@ -117,9 +89,7 @@ impl MetadataMut<'_> {
     pub(super) fn revoke_lease(&mut self) {
         let lease = &mut self.state.lease;
         if lease.revocation.is_none() {
-            let since = self.cx.now.mono;
-            lease.revocation =
-                Some(Revocation { since, lagging: BTreeMap::new(), has_timed_out: false });
+            lease.revocation = Some(BTreeMap::new());
             lease.revocations += 1;
             self.cx.send_all(|| MetadataNotice::LeaseRevoked(lease.revocations));
         }
@@ -156,7 +126,7 @@ impl MetadataMut<'_> {
         if number == lease.revocations
             && let Some(revocation) = &mut lease.revocation
         {
-            revocation.lagging.insert(shard, lagging);
+            revocation.insert(shard, lagging);
             self.report_lease();
         }
     }

@@ -77,6 +77,13 @@ impl Replicas {
                 .map(|partition| (partition.id, partition.log.log_end_offset().0));
             self.lease.unreplicated = ends.collect();
         }
+        for (id, end) in &self.lease.unreplicated {
+            let partition = self.partitions.get_mut(*id);
+            let replica = partition.and_then(|partition| partition.replica.as_mut());
+            if let Some(Role::Leading(leading)) = replica.map(|replica| &mut replica.role) {
+                leading.on_lease_revoked(*end);
+            }
+        }
         self.check_release(cx);
     }
 

@@ -38,11 +38,13 @@ enum Change {
     LongPause,
     /// The preferred replica cannot reach the leader, and stays in the ISR for a long time.
     UnreachableSuccessor,
+    /// A reassignment would elect a member of the ISR that cannot reach the leader until long after.
+    StuckSuccessor,
     /// A write arrives after the leader has lost contact with all nodes. It may be the controller.
     CutOff,
 }
 
-const CHANGES: [Change; 8] = [
+const CHANGES: [Change; 9] = [
     Change::Election,
     Change::Reassignment,
     Change::CleanStop,
@@ -50,6 +52,7 @@ const CHANGES: [Change; 8] = [
     Change::ShortPause,
     Change::LongPause,
     Change::UnreachableSuccessor,
+    Change::StuckSuccessor,
     Change::CutOff,
 ];
 const CONTROLS: [Control; 3] = [Control::Joined, Control::Configured, Control::First];
@@ -90,6 +93,7 @@ impl Play {
             }
             Change::LongPause => self.write_to_replaced_leader(victim)?,
             Change::UnreachableSuccessor => self.elect_unreachable_follower(controller, victim)?,
+            Change::StuckSuccessor => self.move_to_stuck_follower(controller, victim)?,
             Change::CutOff => {
                 let has_quorum = self.run.cluster.quorum_leader().is_some();
                 self.write_to_isolated_leader(if has_quorum { controller } else { victim })?;
@@ -194,6 +198,25 @@ impl Play {
         self.run.cluster.load_sockets.insert(Socket { node: controller, client: link.client() });
 
         self.write_for(25 * SECOND)?;
+        self.reassign(&[0, 1, 2])
+    }
+
+    /// Requires the move to end once its first successor has left the ISR.
+    fn move_to_stuck_follower(&mut self, controller: usize, leader: usize) -> Checked {
+        let stuck = 3 - controller - leader;
+        self.reassign(&[leader])?;
+        self.reassign(&[leader, stuck])?;
+
+        let until = self.run.cluster.now + 70 * SECOND;
+        self.run.cluster.network.partition(leader, stuck, until);
+        self.run.cluster.network.partition(stuck, leader, until);
+        self.write_for(SECOND)?;
+        self.reassign(&[stuck, controller])?;
+        self.write_for(50 * SECOND)?;
+
+        let next = leader_index(self.run.cluster.image(), TOPIC, 0);
+        require(next == Some(controller), format!("machine {next:?} leads after {leader}"))?;
+        self.write_for(20 * SECOND)?;
         self.reassign(&[0, 1, 2])
     }
 

@@ -24,10 +24,10 @@ pub(crate) fn config(given: Option<PathBuf>) -> Option<PathBuf> {
     if given.as_deref().is_some_and(|path| path != Path::new(CONFIG)) {
         return given;
     }
-    let Ok(original) = fs::read(ORIGINAL_CONFIG) else { return given };
+    let Some(original) = original_config() else { return given };
 
     let is_mounted = |path: &&str| match fs::read(path) {
-        Ok(config) => config != original,
+        Ok(config) => config != original.as_bytes(),
         // The caller reports a file that it cannot read.
         Err(error) => error.kind() != std::io::ErrorKind::NotFound,
     };
@@ -42,8 +42,8 @@ pub(crate) fn original_config() -> Option<String> {
 /// Returns the volume to use if the operator has named no log directory. Kafka's default directory
 /// would be deleted with the container, so it is used only if it already exists.
 pub(crate) fn default_data_dir(loaded: &Loaded, config: Option<&Path>) -> Option<String> {
-    let original = fs::read(ORIGINAL_CONFIG).ok()?;
-    let is_original = || fs::read(CONFIG).is_ok_and(|own| own == original);
+    let original = original_config()?;
+    let is_original = || fs::read(CONFIG).is_ok_and(|own| own == original.as_bytes());
 
     let dirs = &loaded.config.log_dirs;
     let is_directory = |name: &str| matches!(name, "log.dirs" | "log.dir");

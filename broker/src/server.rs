@@ -333,8 +333,11 @@ fn driver_config(
     // Kafka's default of 100 KiB more than doubles the cost per byte, so the kernel chooses the
     // size unless another one is configured.
     let bytes = |name: &str, configured: Option<i32>| {
-        let requested = configured.filter(|_| loaded.statics.differs_from_default(name));
-        requested.and_then(|bytes| u32::try_from(bytes).ok())
+        if loaded.statics.differs_from_default(name) {
+            u32::try_from(configured?).ok()
+        } else {
+            None
+        }
     };
 
     // Kafka's default of 50 is too small for a burst of clients. A client that finds the queue full

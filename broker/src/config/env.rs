@@ -104,7 +104,7 @@ pub fn is_read(variable: &str) -> bool {
         || config_name(variable).is_some_and(|name| stored_name(&name).is_some())
 }
 
-/// Whether a variable says which node this is, where it listens, or which cluster or store it uses.
+/// Whether a variable determines which node this is, where it listens, or which cluster or store it uses.
 pub fn describes_deployment(variable: &str) -> bool {
     let has_prefix = |name: String| DEPLOYMENT_PREFIXES.iter().any(|start| name.starts_with(start));
     is_read(variable) && config_name(variable).is_some_and(has_prefix)

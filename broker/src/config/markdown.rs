@@ -81,7 +81,7 @@ production, so that nodes of two clusters cannot join each other.
 
 Kafka's default value counts as not set for the timeouts that Millrace [shortens](CLUSTER.md#slow-and-silent-nodes), the sizes of
 [fetches](CLUSTER.md#distant-nodes-and-thin-links) and [socket buffers](OVERLOAD.md#socket-buffers), the listen backlog, and the segments of a
-[compressed topic](COMPRESSION.md). If another value turns such a feature off, the log and `--check-config` say so.
+[compressed topic](COMPRESSION.md). If another value turns such a feature off, the log and `--check-config` report it.
 
 ## Config providers
 

@@ -232,7 +232,11 @@ pub(super) fn is_default(
 
 /// Names each of a compressed topic's own settings that keeps its segments open for longer.
 pub(crate) fn disabled_features(view: &View<'_>, overrides: Option<&Overrides>) -> Vec<String> {
-    let Some(own) = overrides.filter(|_| compresses(view, overrides)) else { return Vec::new() };
+    let Some(own) = overrides else { return Vec::new() };
+    if !compresses(view, overrides) {
+        return Vec::new();
+    }
+
     let bytes = Topic { view, overrides }.number(key!("segment.bytes"));
     let is_large = bytes > i64::from(COMPRESSED_SEGMENT_BYTES);
 

@@ -100,8 +100,10 @@ impl Properties {
                 || SUPPORTED.contains(&name.strip_suffix(".file").unwrap_or(name));
             let is_shown = is_read && !SECRETS.contains(&name.as_str());
             if is_shown && redact::holds_secret(value, SECRETS.into_iter()) {
-                let (property, origin) = (name.clone(), origin.clone());
-                return Err(ConfigError::MisplacedSecret { property, origin });
+                return Err(ConfigError::MisplacedSecret {
+                    property: name.clone(),
+                    origin: origin.clone(),
+                });
             }
         }
         Ok(())

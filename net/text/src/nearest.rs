@@ -13,17 +13,17 @@ pub fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Opt
 }
 
 /// Returns the known name that `name` can only be a misspelling of. Apart from case and punctuation,
-/// one letter may be wrong, lost, added or swapped, or two in a long name.
+/// one character may be wrong, lost, added or swapped, or two in a long name.
 pub fn misspelled<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    const LONG_NAME_LETTERS: usize = 12;
-    let letters = |text: &str| -> String {
+    const LONG_NAME_CHARS: usize = 12;
+    let normalize = |text: &str| -> String {
         text.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
     };
 
-    let typed = letters(name);
-    let limit = if typed.len() < LONG_NAME_LETTERS { 1 } else { 2 };
+    let typed = normalize(name);
+    let limit = if typed.len() < LONG_NAME_CHARS { 1 } else { 2 };
     candidates
-        .map(|candidate| (letters(candidate), candidate))
+        .map(|candidate| (normalize(candidate), candidate))
         .filter(|(known, _)| known.len().abs_diff(typed.len()) <= limit)
         .map(|(known, candidate)| (strsim::osa_distance(&typed, &known), candidate))
         .min()

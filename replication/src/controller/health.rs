@@ -126,9 +126,9 @@ impl ClusterState {
 
     /// Whether several live brokers find this one late, and have seen at least `delays` of its delays end.
     pub(super) fn is_late(&self, broker: BrokerId, delays: i8) -> bool {
-        let names_it = |slow: &SlowFollower| slow.id == broker && slow.delays >= delays;
+        let names_broker = |slow: &SlowFollower| slow.id == broker && slow.delays >= delays;
         let reporters = self.health.iter().filter(|(reporter, (_, report))| {
-            report.slow_followers.iter().any(names_it)
+            report.slow_followers.iter().any(names_broker)
                 && self.is_live(**reporter)
                 && self.health_of(**reporter).is_some()
         });

@@ -308,7 +308,7 @@ pub fn heartbeat(
     let before = broker_state(broker);
     let leads = state.replicas.leads(broker.id);
 
-    // A healthy broker that asks to give up its leaderships releases its lease first.
+    // A healthy broker that requests a fence or a shutdown releases its lease first.
     let is_planned = leads && !is_sick && (request.want_fence || request.want_shut_down);
     if is_planned {
         heartbeats.leases.revoke(state, broker.id, now_ms);

@@ -6,13 +6,13 @@
 //!
 //! An unknown name may be a line of a pasted key, so it is neither stored nor repeated.
 
+use millrace_replication::controller::OWN_PREFIX;
 use millrace_text::{misspelled, nearest};
 
 use super::{ConfigError, LISTENER_PREFIX, Origin, any_key};
 use crate::config::env;
 use crate::config::tables::{AUTHORIZER, BROKER, group_synonym, topic_synonym};
 
-const OWN_PREFIX: &str = "millrace.";
 const PROVIDER_PREFIX: &str = "config.providers.";
 
 /// The settings of a config provider, which follow its name.
@@ -200,9 +200,9 @@ fn near_miss(name: &str, find: fn(&str) -> Option<&'static str>) -> Option<&'sta
     find(rest).or_else(|| find(rest.split_once('.')?.1))
 }
 
-/// Finds a name that differs by a letter or two, by its unit of time or by a final `.name`.
+/// Finds a name that differs by a character or two, by its unit of time or by a final `.name`.
 fn typo(name: &str) -> Option<&'static str> {
-    // The common prefix would make a short name seem long enough for two wrong letters.
+    // The common prefix would make a short name seem long enough for two wrong characters.
     if let Some(rest) = name.strip_prefix(OWN_PREFIX) {
         let own_names = known_names().filter_map(|known| known.strip_prefix(OWN_PREFIX));
         if let Some(meant) = misspelled(rest, own_names) {

@@ -220,7 +220,7 @@ impl<'a> Translator<'a> {
         if self.eat("?<") {
             let name = self.take_until('>')?;
             if !name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-                return Err(error("a group's name may have only letters and digits"));
+                return Err(error("a group's name must be alphanumeric"));
             }
             self.out.extend(["(?<", name, ">"]);
         } else if self.eat("?") {
@@ -269,9 +269,11 @@ impl<'a> Translator<'a> {
         while is_first || !self.eat("]") {
             if self.eat("&&") {
                 let operand = if !is_first && self.eat("[") { Some(self.class()?) } else { None };
-                let operand = operand.filter(|_| self.rest.starts_with(']'));
+                let (Some(operand), true) = (operand, self.rest.starts_with(']')) else {
+                    return Err(unsupported("&& other than in [a&&[b]]"));
+                };
                 class.push_str("&&");
-                class.push_str(&operand.ok_or_else(|| unsupported("&& other than in [a&&[b]]"))?);
+                class.push_str(&operand);
             } else {
                 class.push_str(&self.class_member()?);
             }
@@ -303,11 +305,11 @@ impl<'a> Translator<'a> {
         Ok(self.range(low, high))
     }
 
-    /// Returns a class with a range of characters. With `(?i)`, it has both cases of ASCII letters.
+    /// Returns a class with a range of characters. With `(?i)`, it has both cases of those in A to Z.
     fn range(&self, low: char, high: char) -> String {
-        let letters = ('A'..='Z').chain('a'..='z');
-        let folded = letters.filter(|letter| {
-            let cases = [letter.to_ascii_lowercase(), letter.to_ascii_uppercase()];
+        let alphabet = ('A'..='Z').chain('a'..='z');
+        let folded = alphabet.filter(|character| {
+            let cases = [character.to_ascii_lowercase(), character.to_ascii_uppercase()];
             self.flags.ignores_case && cases.iter().any(|case| (low..=high).contains(case))
         });
         format!("[{}-{}{}]", escaped(low), escaped(high), folded.collect::<String>())
@@ -316,22 +318,22 @@ impl<'a> Translator<'a> {
     /// Returns the translation of an escape such as `\d` or `\p{L}`, if one comes next.
     fn named_class(&mut self) -> Result<Option<String>, PatternError> {
         let mut characters = self.rest.chars();
-        let (Some('\\'), Some(letter)) = (characters.next(), characters.next()) else {
+        let (Some('\\'), Some(escape)) = (characters.next(), characters.next()) else {
             return Ok(None);
         };
-        if !"dDhHsSwWpP".contains(letter) {
+        if !"dDhHsSwWpP".contains(escape) {
             return Ok(None);
         }
 
         self.rest = characters.as_str();
-        let members = match letter.to_ascii_lowercase() {
+        let members = match escape.to_ascii_lowercase() {
             'd' => "[:digit:]".to_owned(),
             'h' => r"\t\x{180E}\p{Zs}".to_owned(),
             's' => "[:space:]".to_owned(),
             'w' => "[:word:]".to_owned(),
             _ => self.property()?,
         };
-        let negation = if letter.is_ascii_uppercase() { "^" } else { "" };
+        let negation = if escape.is_ascii_uppercase() { "^" } else { "" };
         Ok(Some(format!("[{negation}{members}]")))
     }
 
@@ -368,8 +370,8 @@ impl<'a> Translator<'a> {
             'r' => "D",
             't' => "9",
             'x' if self.eat("{") => self.take_until('}')?,
-            letter @ ('x' | 'u') => {
-                let count = if letter == 'x' { 2 } else { 4 };
+            escape @ ('x' | 'u') => {
+                let count = if escape == 'x' { 2 } else { 4 };
                 let (digits, rest) = self.rest.split_at_checked(count).unwrap_or_default();
                 self.rest = rest;
                 digits
@@ -381,7 +383,9 @@ impl<'a> Translator<'a> {
             other => return Ok(other),
         };
 
-        let code = u32::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'));
+        // Rust accepts a sign, and Java does not.
+        let code =
+            if digits.starts_with('+') { None } else { u32::from_str_radix(digits, 16).ok() };
         code.and_then(char::from_u32).ok_or_else(|| error("a hexadecimal escape is no character"))
     }
 }

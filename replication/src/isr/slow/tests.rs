@@ -117,8 +117,12 @@ fn paced(window: i64, rate: impl Fn(u64) -> i64) -> Paced {
     assert!(leading.exclude(&[SlowFollower { id: BrokerId(3), delays: 0 }], 2, 1));
 
     let image = Image::empty();
-    let (mut end, mut committed, mut moved_ms) = (0, 0, 1);
-    let (mut reached, mut received, mut requested) = (0, 0, 0);
+    let mut end = 0;
+    let mut committed = 0;
+    let mut moved_ms = 1;
+    let mut reached = 0;
+    let mut received = 0;
+    let mut requested = 0;
     let mut paced = Paced::default();
     for now_ms in 2..60_000 {
         end = (end + 10).min(committed + window);

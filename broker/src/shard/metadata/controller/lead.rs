@@ -90,11 +90,12 @@ impl Controller {
         self.apply_uncommitted(now, &records);
 
         // All records of a batch are encoded with the same `metadata.version`.
+        let updates_features = self
+            .queue
+            .iter()
+            .any(|queued| matches!(queued.request, AdminRequest::UpdateFeatures(..)));
         while records.len() < BATCH_RECORDS_MAX
-            && !self
-                .queue
-                .iter()
-                .any(|queued| matches!(queued.request, AdminRequest::UpdateFeatures(..)))
+            && !updates_features
             && let Some((entries, response)) = self.decide_next(now)
         {
             self.apply_uncommitted(now, &entries.records);

@@ -10,10 +10,13 @@ use std::path::{Path, PathBuf};
 /// The top-level directories from the lowest to the highest. `.` is the program, in `src`.
 const LAYERS: &[&str] = &[
     "io",
+    "text",
     "net",
     "engine",
     "replication",
+    "coordinators",
     "tier",
+    "status",
     "bench-harness",
     "tuning",
     "cli",
@@ -29,13 +32,13 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("net/wire", &[]),
     ("engine", &["millrace-io", "millrace-wire"]),
     ("engine/blocks", &["millrace-engine", "millrace-io"]),
-    ("engine/store", &["millrace-io", "millrace-properties", "millrace-tls"]),
+    ("tier/store", &["millrace-io", "millrace-properties", "millrace-tls"]),
     (
         "tier",
         &[
             "millrace-blocks",
-            "millrace-coordinator",
             "millrace-engine",
+            "millrace-groups",
             "millrace-io",
             "millrace-quorum",
             "millrace-replication",
@@ -43,7 +46,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
-    ("engine/uring", &["millrace-io", "millrace-tcp"]),
+    ("io/uring", &["millrace-io", "millrace-tcp"]),
     ("net", &["millrace-io", "millrace-wire"]),
     (
         "cli",
@@ -51,7 +54,6 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-authorizer",
             "millrace-balance",
             "millrace-blocks",
-            "millrace-checks",
             "millrace-client",
             "millrace-engine",
             "millrace-io",
@@ -61,6 +63,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-quorum",
             "millrace-replication",
             "millrace-sasl",
+            "millrace-status",
             "millrace-store",
             "millrace-text",
             "millrace-tier",
@@ -84,15 +87,15 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("net/codegen", &[]),
-    ("net/properties", &[]),
+    ("text/properties", &[]),
     ("net/sasl", &[]),
-    ("net/tcp", &[]),
-    ("net/text", &[]),
+    ("io/tcp", &[]),
+    ("text", &[]),
     ("net/tls", &["millrace-io", "millrace-text"]),
     ("replication", &["millrace-io", "millrace-properties", "millrace-wire"]),
     ("replication/authorizer", &["millrace-replication"]),
     ("replication/balance", &["millrace-replication", "millrace-wire"]),
-    ("replication/checks", &[]),
+    ("status", &[]),
     (
         "replication/mirror",
         &["millrace-net", "millrace-replication", "millrace-text", "millrace-wire"],
@@ -108,12 +111,12 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "replication/share",
+        "coordinators/share",
         &["millrace-io", "millrace-net", "millrace-replication", "millrace-wire"],
     ),
-    ("replication/transactions", &["millrace-io", "millrace-net", "millrace-wire"]),
+    ("coordinators/transactions", &["millrace-io", "millrace-net", "millrace-wire"]),
     (
-        "replication/coordinator",
+        "coordinators/groups",
         &[
             "millrace-engine",
             "millrace-io",
@@ -139,10 +142,9 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-authorizer",
             "millrace-balance",
             "millrace-blocks",
-            "millrace-checks",
             "millrace-client",
-            "millrace-coordinator",
             "millrace-engine",
+            "millrace-groups",
             "millrace-io",
             "millrace-mirror",
             "millrace-net",
@@ -151,6 +153,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-replication",
             "millrace-sasl",
             "millrace-share",
+            "millrace-status",
             "millrace-store",
             "millrace-text",
             "millrace-tier",
@@ -216,8 +219,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-blocks",
             "millrace-broker",
             "millrace-codegen",
-            "millrace-coordinator",
             "millrace-engine",
+            "millrace-groups",
             "millrace-io",
             "millrace-mirror",
             "millrace-net",
@@ -254,19 +257,19 @@ const PURE_CRATES: &[&str] = &[
     "engine",
     "tier",
     "net",
-    "net/properties",
+    "text/properties",
     "net/sasl",
-    "net/text",
+    "text",
     "net/tls",
     "replication",
     "replication/authorizer",
     "replication/balance",
-    "replication/checks",
-    "replication/coordinator",
+    "status",
+    "coordinators/groups",
     "replication/mirror",
     "replication/quorum",
-    "replication/share",
-    "replication/transactions",
+    "coordinators/share",
+    "coordinators/transactions",
     "tests/world",
 ];
 
@@ -382,9 +385,7 @@ fn no_crate_imports_from_a_higher_directory() {
 
 #[test]
 fn only_the_driver_crate_uses_unsafe_and_io_uring() {
-    for (directory, _) in
-        ALLOWED_IMPORTS.iter().filter(|(directory, _)| *directory != "engine/uring")
-    {
+    for (directory, _) in ALLOWED_IMPORTS.iter().filter(|(directory, _)| *directory != "io/uring") {
         let directory = root().join(directory);
         let manifest = read(&directory.join("Cargo.toml"));
         // The root manifest lists the whole workspace's dependencies before its own package.

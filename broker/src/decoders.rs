@@ -4,8 +4,8 @@
 //! The fuzz targets call the parsers of other crates directly.
 
 use bytes::Bytes;
-use millrace_coordinator::snapshot_file as offsets_snapshot;
-use millrace_coordinator::{GroupRecord, is_valid_pattern};
+use millrace_groups::snapshot_file as offsets_snapshot;
+use millrace_groups::{GroupRecord, is_valid_pattern};
 use millrace_net::subscription as consumer;
 use millrace_replication::{Image, Record};
 

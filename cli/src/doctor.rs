@@ -11,7 +11,7 @@ pub(crate) mod snapshot;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace_checks::racks::Racks;
+use millrace_status::racks::Racks;
 use millrace_text::units;
 
 use crate::error::CliError;

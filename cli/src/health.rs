@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use millrace_checks::AnyCheck;
+use millrace_status::AnyCheck;
 use millrace_text::units;
 use serde_json::json;
 

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use console::Term;
-use millrace_checks::logins::LoginKind;
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -18,6 +17,7 @@ use millrace_net::messages::describe_user_scram_credentials::{
 };
 use millrace_sasl::scram::{Hash, ITERATIONS_MIN};
 use millrace_sasl::{Mechanism, Secret};
+use millrace_status::logins::LoginKind;
 use serde_json::json;
 
 use self::logins::Logins;

@@ -15,7 +15,7 @@
 //!     └───────────────────────────────────────────────────┘
 //! ```
 //!
-//! Every driver guarantees the following, as tested in `engine/uring` and `tests/sim`:
+//! Every driver guarantees the following, as tested in `io/uring` and `tests/sim`:
 //! - Every operation that carries a [`Token`] gets exactly one completion with that token.
 //! - Operations complete in any order, even two on the same file. Where order matters, the caller
 //!   waits for the first before it submits the second.

@@ -1,6 +1,6 @@
 //! Requests to an object store, and their results.
 //!
-//! Every store guarantees the following, as tested in `engine/store/tests`:
+//! Every store guarantees the following, as tested in `tier/store/tests`:
 //! - An object appears whole or not at all, and later reads and listings see it.
 //! - Of several writes with the same [`Condition`], at most one succeeds.
 //! - A request that fails may have taken effect. After [`StoreErrorKind::Unavailable`], it may

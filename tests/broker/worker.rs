@@ -1,7 +1,7 @@
 //! The compaction thread panics in a running broker. The broker survives, logs and counts the panic, and compacts
 //! the next log on a new thread. The next start compacts the abandoned log.
 //!
-//! The `faults` feature of engine/uring injects the panic. A panic on any other thread would abort the process.
+//! The `faults` feature of io/uring injects the panic. A panic on any other thread would abort the process.
 
 use millrace_engine::BatchIter;
 

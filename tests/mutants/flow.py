@@ -16,7 +16,7 @@ MUTANTS = [
     Mutant("fixed-fetch-size", "fetches do not grow with the round trip", f"{NETWORK}/fetch_size.rs",
            "if self.round_trip_ns <", "if @ || self.round_trip_ns <",
            test=("millrace_broker", "responses_last_many_round_trips")),
-    Mutant("unpaced", "responses to a distant peer start with a burst", "engine/uring/src/sys/socket.rs",
+    Mutant("unpaced", "responses to a distant peer start with a burst", "io/uring/src/sys/socket.rs",
            "round_trip_us >= DISTANT_US", "!@ && round_trip_us >= DISTANT_US",
            test=("broker", "distant_client_is_paced")),
     Mutant("uninterrupted-poll", "a further partition waits for a parked fetch", FOLLOWING,

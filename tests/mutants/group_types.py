@@ -2,9 +2,9 @@
 
 from mutant import Mutant
 
-SOURCES = "replication/coordinator/src"
-SHARES = ("millrace_coordinator", "shares::random_histories")
-STREAMS = ("millrace_coordinator", "streams_groups::random_histories")
+SOURCES = "coordinators/groups/src"
+SHARES = ("millrace_groups", "shares::random_histories")
+STREAMS = ("millrace_groups", "streams_groups::random_histories")
 
 MUTANTS = [
     Mutant("overtaking-deletion", "a deletion overtakes an initialization", f"{SOURCES}/share/state.rs",

@@ -3,7 +3,7 @@
 from mutant import Mutant
 
 CHANNELS = "broker/src/shard/network/channels.rs"
-NAMES = "engine/uring/src/connect/names.rs"
+NAMES = "io/uring/src/connect/names.rs"
 THIN_LINK = ("sim", "a_fetch_does_not_time_out_while_records_arrive")
 
 MUTANTS = [

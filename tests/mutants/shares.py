@@ -3,7 +3,7 @@
 from mutant import Mutant
 
 SHARE = ("--share",)
-CORE, HOST = "replication/share/src", "broker/src/shard/coordinators/shares"
+CORE, HOST = "coordinators/share/src", "broker/src/shard/coordinators/shares"
 
 MUTANTS = [
     Mutant("share-early-confirmation", "an acknowledgement is confirmed before it is stored", f"{HOST}/partition.rs",

@@ -2,7 +2,7 @@
 
 from mutant import Mutant
 
-COORDINATOR = "replication/transactions/src"
+COORDINATOR = "coordinators/transactions/src"
 PARTITION = "broker/src/shard/replicas/verification.rs"
 
 MUTANTS = [

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use millrace_coordinator::GroupType;
+use millrace_groups::GroupType;
 
 use super::metrics::{COUNTER, Family, Label, write_header};
 use crate::metrics::counters::Counters;

@@ -5,7 +5,7 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
-use millrace_coordinator::GroupReport;
+use millrace_groups::GroupReport;
 
 use super::metrics::{Family, GAUGE, Label, write_header};
 use crate::metrics::group_lag::{GroupLag, GroupLags};

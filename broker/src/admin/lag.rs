@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millrace_checks::rules;
 use millrace_replication::{BrokerId, Image};
+use millrace_status::rules;
 use millrace_wire::Uuid;
 
 use super::MetricSources;

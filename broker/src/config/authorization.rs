@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::AuthorizerConfig;
-use millrace_checks::Check;
 use millrace_replication::config_key::parse_bool;
 use millrace_replication::{Principal, SecurityProtocol};
+use millrace_status::Check;
 
 use super::key::{TextKey, setting};
 use super::layers::ConfigError;

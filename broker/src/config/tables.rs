@@ -242,9 +242,9 @@ mod tests {
         for directory in [
             "src",
             "broker/src",
-            "replication/coordinator/src",
+            "coordinators/groups/src",
             "replication/src/controller/tier.rs",
-            "engine/store/src",
+            "tier/store/src",
         ] {
             read_code(&root.join(directory), &mut code);
         }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use millrace_checks::forecast::Forecast;
 use millrace_net::messages::api_versions::LogDirReport;
 use millrace_replication::control::Voter;
 use millrace_replication::{BrokerId, Image};
+use millrace_status::forecast::Forecast;
 
 /// The cluster as this node sees it.
 #[derive(Clone, Debug, Default)]

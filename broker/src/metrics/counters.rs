@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use millrace_coordinator::GroupType;
+use millrace_groups::GroupType;
 use millrace_net::ApiKey;
 use millrace_net::messages::api_versions::{DirMoveReport, MemberReport};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use millrace_checks::disks::DiskLimit;
-use millrace_checks::node::NodeCheck;
 use millrace_engine::Shortfall;
 use millrace_net::messages::api_versions::{AffectedPartition, BalancerFigure, FindingReport};
 use millrace_replication::Image;
+use millrace_status::disks::DiskLimit;
+use millrace_status::node::NodeCheck;
 use millrace_wire::{PartitionId, Uuid};
 
 use crate::config::topic_config;

@@ -1,8 +1,8 @@
 //! Reports the disks that will be full soon, except those whose growth retention will end in time.
 
-use millrace_checks::forecast::{Forecast, HORIZON_S};
 use millrace_engine::{DiskUsage, LogConfig};
 use millrace_net::messages::api_versions::ReplicaReport;
+use millrace_status::forecast::{Forecast, HORIZON_S};
 use millrace_wire::PartitionId;
 
 use crate::config::{setting, topic_config};

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_checks::Check;
-use millrace_checks::rules::{self, HotShard};
 use millrace_mirror::protocol::Stage;
 use millrace_net::messages::api_versions::{AffectedPartition, FindingReport};
 use millrace_replication::controller::is_internal_topic;
+use millrace_status::Check;
+use millrace_status::rules::{self, HotShard};
 use millrace_wire::{PartitionId, Uuid};
 
 use crate::config::security::unauthenticated_listeners;

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use millrace_coordinator::GroupReport;
+use millrace_groups::GroupReport;
 
 /// The groups that one shard coordinates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use millrace_checks::storage::Limit;
 use millrace_engine::DiskUsage;
 use millrace_net::messages::api_versions::BalancerFigure;
 use millrace_replication::controller::is_internal_topic;
+use millrace_status::storage::Limit;
 use millrace_wire::{PartitionId, Uuid};
 
 use crate::config::{setting, topic_config};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use millrace_checks::rules::{PRODUCER_IDS_MINUTES, creates_many_producers};
 use millrace_io::Mono;
+use millrace_status::rules::{PRODUCER_IDS_MINUTES, creates_many_producers};
 
 use crate::metrics::counters::Counters;
 use crate::metrics::published::Published;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use millrace_checks::savings::figure_name;
-use millrace_checks::storage::Stage;
 use millrace_net::messages::api_versions::{BalancerFigure, NodeReport};
+use millrace_status::savings::figure_name;
+use millrace_status::storage::Stage;
 use millrace_wire::{PartitionId, Uuid};
 
 use crate::metrics::counters::Counters;

@@ -1,9 +1,9 @@
 //! Reports the followers that this node keeps out of its ISRs because they are slow.
 
-use millrace_checks::node::NodeCheck;
 use millrace_io::Mono;
 use millrace_net::messages::api_versions::FindingReport;
 use millrace_replication::BrokerId;
+use millrace_status::node::NodeCheck;
 
 use crate::metrics::counters::Counters;
 

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use millrace_checks::rules::BatchRates;
 use millrace_replication::Image;
+use millrace_status::rules::BatchRates;
 use millrace_wire::Uuid;
 
 use crate::config::topic_config;

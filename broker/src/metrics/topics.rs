@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::ops::AddAssign;
 use std::sync::Arc;
 
-use millrace_checks::rules::BatchRates;
 use millrace_net::messages::api_versions::ReplicaReport;
+use millrace_status::rules::BatchRates;
 use millrace_wire::Uuid;
 
 use crate::metrics::counters::Counters;

@@ -17,11 +17,11 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 use std::{io, thread};
 
-use millrace_checks::AnyCheck;
-use millrace_checks::failover::FailoverCheck;
 use millrace_client::Security;
 use millrace_net::messages::api_versions::FindingReport;
 use millrace_replication::Image;
+use millrace_status::AnyCheck;
+use millrace_status::failover::FailoverCheck;
 use millrace_uring::sys;
 
 use self::admission::Admission;

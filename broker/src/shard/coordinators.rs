@@ -2,7 +2,7 @@
 //! partitions.
 //!
 //! A coordinator runs on the shard that owns its partition of an internal topic, while this broker
-//! leads that partition. The state machines are in `millrace-coordinator`, `millrace-share` and
+//! leads that partition. The state machines are in `millrace-groups`, `millrace-share` and
 //! `millrace-transactions`.
 
 mod group_config;
@@ -31,8 +31,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millrace_coordinator::GroupCoordinator;
 use millrace_engine::DeletionCause;
+use millrace_groups::GroupCoordinator;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::{REQUESTS_MAX, Ticket};

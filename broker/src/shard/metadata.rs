@@ -33,13 +33,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_checks::forecast::DiskHistory;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::slab::Slab;
 use millrace_io::ticket::{REQUESTS_MAX, Ticket};
 use millrace_io::{Mono, ShardId};
 use millrace_net::messages::api_versions::{ApiVersion, Caller};
 use millrace_replication::{BrokerId, Image, ImageDelta, Record};
+use millrace_status::forecast::DiskHistory;
 use millrace_wire::Uuid;
 
 use crate::shard::context::{

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use millrace_checks::Check;
-use millrace_checks::disks::DiskLimit;
-use millrace_checks::rules::{self, PartitionState};
 use millrace_replication::controller::is_internal_topic;
+use millrace_status::Check;
+use millrace_status::disks::DiskLimit;
+use millrace_status::rules::{self, PartitionState};
 use millrace_text::format_timestamp;
 use millrace_wire::TopicPartition;
 

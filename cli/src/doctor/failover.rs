@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use millrace_checks::failover::{FailoverCheck, PARTITIONS_FIGURE, REQUEST_NAME};
-use millrace_checks::{AnyCheck, Check};
 use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
+use millrace_status::failover::{FailoverCheck, PARTITIONS_FIGURE, REQUEST_NAME};
+use millrace_status::{AnyCheck, Check};
 
 use super::report::Report;
 use super::snapshot::{ClusterState, Outcome};
@@ -145,7 +145,7 @@ fn require_if_allowed<'a, T>(
 
 #[cfg(test)]
 mod tests {
-    use millrace_checks::survival::Survival;
+    use millrace_status::survival::Survival;
 
     use super::*;
     use crate::error::CliError;

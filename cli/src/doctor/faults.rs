@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_checks::{AnyCheck, Check, Scope, rules};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, FindingReport, NodeReport};
+use millrace_status::{AnyCheck, Check, Scope, rules};
 use millrace_text::format_timestamp;
 
 use super::report::Report;

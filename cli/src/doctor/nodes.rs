@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use indicatif::HumanBytes;
-use millrace_checks::{Check, rules};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
+use millrace_status::{Check, rules};
 use millrace_text::{format_timestamp, host_and_port};
 
 use super::report::Report;

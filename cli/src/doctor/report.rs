@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use millrace_checks::disks::DiskLimit;
-use millrace_checks::racks::Racks;
-use millrace_checks::survival::Evidence;
-use millrace_checks::{AnyCheck, Check, Severity};
+use millrace_status::disks::DiskLimit;
+use millrace_status::racks::Racks;
+use millrace_status::survival::Evidence;
+use millrace_status::{AnyCheck, Check, Severity};
 use serde_json::{Value, json};
 
 use super::snapshot::Outcome;

@@ -232,7 +232,7 @@ impl ClusterState {
     /// Returns a healthy cluster without topics, whose brokers have the ids from 1 to `count`.
     pub(super) fn with_brokers(count: i32) -> Self {
         let figure = millrace_net::messages::api_versions::BalancerFigure {
-            name: millrace_checks::failover::PARTITIONS_FIGURE.to_owned(),
+            name: millrace_status::failover::PARTITIONS_FIGURE.to_owned(),
             value: 0,
         };
         let broker = |node_id| Broker {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use millrace_checks::rules::deleted_unread;
 use millrace_client::group::assigned_partitions;
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
 use millrace_net::messages::share_group_describe::ShareGroupDescribeRequest;
 use millrace_net::messages::streams_group_describe::{StreamsGroupDescribeRequest, TaskIds};
+use millrace_status::rules::deleted_unread;
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 

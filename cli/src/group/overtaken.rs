@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use millrace_checks::rules::deleted_unread;
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use millrace_net::messages::metadata::MetadataResponse;
 use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use millrace_status::rules::deleted_unread;
 use millrace_wire::TopicPartition;
 
 use super::{committed, list};

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use millrace_checks::disks::DiskLimit;
-use millrace_checks::savings::figure_name;
-use millrace_checks::storage::TopicStorage;
 use millrace_client::Client;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_net::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult,
 };
+use millrace_status::disks::DiskLimit;
+use millrace_status::savings::figure_name;
+use millrace_status::storage::TopicStorage;
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 

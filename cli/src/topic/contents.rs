@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use indicatif::HumanBytes;
-use millrace_checks::disks::DiskLimit;
-use millrace_checks::storage::TopicStorage;
 use millrace_net::messages::metadata::MetadataResponseTopic;
+use millrace_status::disks::DiskLimit;
+use millrace_status::storage::TopicStorage;
 use millrace_text::format_timestamp;
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};

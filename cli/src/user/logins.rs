@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_checks::logins::{LoginKind, REQUEST_NAME};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, SettingReport};
+use millrace_status::logins::{LoginKind, REQUEST_NAME};
 
 use crate::cluster::Cluster;
 use crate::error::CliError;

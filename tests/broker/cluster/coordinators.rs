@@ -4,8 +4,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use millrace_coordinator::partition_of;
-use millrace_coordinator::snapshot_file::{SNAPSHOT_FILE, TRAILER_BYTES, Trailer};
+use millrace_groups::partition_of;
+use millrace_groups::snapshot_file::{SNAPSHOT_FILE, TRAILER_BYTES, Trailer};
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 

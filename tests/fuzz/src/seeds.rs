@@ -206,7 +206,7 @@ pub(crate) fn metadata_snapshots() -> Vec<Vec<u8>> {
 
 /// Returns records of the offsets topic that Kafka wrote.
 pub(crate) fn group_records() -> Vec<Vec<u8>> {
-    let path = repository_root().join("replication/coordinator/testdata/kafka_records.txt");
+    let path = repository_root().join("coordinators/groups/testdata/kafka_records.txt");
     let text = std::fs::read_to_string(path).expect("the golden records are here");
     let lines = text.lines().filter(|line| !line.starts_with('#'));
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use millrace_coordinator::{COPIED_EPOCH, GroupRecord, OffsetKey, OffsetValue};
 use millrace_engine::{AbortedTxn, BatchBuilder, BatchIter, BatchSpec, OpenBatch, ProducerId};
+use millrace_groups::{COPIED_EPOCH, GroupRecord, OffsetKey, OffsetValue};
 use millrace_io::WallMs;
 use millrace_replication::Image;
 use millrace_replication::loss::Losses;

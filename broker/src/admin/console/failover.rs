@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use millrace_checks::AnyCheck;
-use millrace_checks::failover::{PARTITIONS_FIGURE, REQUEST_NAME};
-use millrace_checks::survival::Survival;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, FindingReport};
 use millrace_replication::BrokerId;
+use millrace_status::AnyCheck;
+use millrace_status::failover::{PARTITIONS_FIGURE, REQUEST_NAME};
+use millrace_status::survival::Survival;
 
 use crate::admin::http::Reply;
 use crate::admin::{MetricSources, health, peers};

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_checks::racks::Racks;
-use millrace_checks::rules::{self, EXPIRY_DAYS, FREE_PERCENT, PartitionState};
-use millrace_checks::survival::Evidence;
-use millrace_checks::{AnyCheck, Check};
 use millrace_net::messages::api_versions::{CommitReport, NodeReport};
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Overrides, Partition};
+use millrace_status::racks::Racks;
+use millrace_status::rules::{self, EXPIRY_DAYS, FREE_PERCENT, PartitionState};
+use millrace_status::survival::Evidence;
+use millrace_status::{AnyCheck, Check};
 use millrace_uring::sys;
 use millrace_wire::PartitionId;
 

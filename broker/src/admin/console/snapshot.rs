@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use millrace_checks::storage::TopicStorage;
-use millrace_checks::survival::Evidence;
 use millrace_net::messages::api_versions::{CommitReport, GroupLagReport, NodeReport};
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Partition, Topic};
+use millrace_status::storage::TopicStorage;
+use millrace_status::survival::Evidence;
 
 use super::failover::Round;
 use super::problems::{self, Problem};

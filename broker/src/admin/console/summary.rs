@@ -1,9 +1,9 @@
 //! Renders `/cluster`: the nodes, the controller, the totals, and the problems that need attention.
 
-use millrace_checks::failover::FailoverCheck;
-use millrace_checks::{AnyCheck, Check, Scope, Severity};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
+use millrace_status::failover::FailoverCheck;
+use millrace_status::{AnyCheck, Check, Scope, Severity};
 use serde_json::{Value, json};
 
 use super::lists::figure_columns;

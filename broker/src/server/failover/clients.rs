@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use millrace_checks::Check;
-use millrace_checks::failover::FailoverCheck;
 use millrace_net::messages::api_versions::FindingReport;
 use millrace_replication::Image;
 use millrace_replication::image::Endpoint;
+use millrace_status::Check;
+use millrace_status::failover::FailoverCheck;
 use millrace_text::host_and_port;
 use millrace_uring::sys;
 

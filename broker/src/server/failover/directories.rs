@@ -9,9 +9,9 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use millrace_checks::Check;
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
 use millrace_net::messages::api_versions::FindingReport;
+use millrace_status::Check;
 
 use super::{connections, finding};
 use crate::setup::{METADATA_DIRECTORY, Setup};

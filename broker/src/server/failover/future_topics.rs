@@ -1,8 +1,8 @@
 //! Checks whether the topics that do not exist yet would get a spare replica.
 
-use millrace_checks::failover::FailoverCheck;
 use millrace_replication::Image;
 use millrace_share::SHARE_STATE_TOPIC;
+use millrace_status::failover::FailoverCheck;
 use millrace_transactions::TRANSACTION_TOPIC;
 
 use crate::config::{View, setting};

@@ -4,9 +4,9 @@
 //! ticket's shard. Records are not copied: a batch is a slice of a received frame, and a read
 //! result is a file range. The messages of one turn are sent as one batch.
 
-use millrace_coordinator::{GroupRequest, GroupResponse};
 use millrace_engine::merge::SmallBatch;
 use millrace_engine::{EpochEnd, ReadPlan, ValidatedBatch};
+use millrace_groups::{GroupRequest, GroupResponse};
 use millrace_io::ShardId;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use millrace_checks::rules::SMALL_BATCH_BYTES;
+use millrace_status::rules::SMALL_BATCH_BYTES;
 use millrace_wire::Uuid;
 
 use crate::metrics::counters::Counter;

@@ -1,6 +1,6 @@
 //! Reads the group coordinator's settings from the broker's configuration.
 
-use millrace_coordinator::{
+use millrace_groups::{
     Assignor, Bounded, ConsumerConfig, GroupConfig, Migration, ShareConfig, StreamsConfig, Timing,
 };
 

@@ -1,6 +1,6 @@
 //! Logs and counts the events of groups.
 
-use millrace_coordinator::{EventKind, GroupEvent};
+use millrace_groups::{EventKind, GroupEvent};
 use tracing::info;
 
 use crate::logging::target;

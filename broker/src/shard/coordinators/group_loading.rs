@@ -5,8 +5,8 @@
 //! another log is removed, and the whole log is replayed.
 
 use bytes::Bytes;
-use millrace_coordinator::snapshot_file::{FormatError, TRAILER_BYTES, Trailer, read_batches};
 use millrace_engine::{LeaderEpoch, Offset};
+use millrace_groups::snapshot_file::{FormatError, TRAILER_BYTES, Trailer, read_batches};
 use millrace_io::{Completion, FileRef, IoError, IoErrorKind, Now, Op, OpenMode, Token, WallMs};
 use millrace_transactions::TxnCoordinator;
 use millrace_wire::WireError;

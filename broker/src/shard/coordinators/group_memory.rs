@@ -3,7 +3,7 @@
 //! Each request is charged for what it may add, and a member that leaves is not subtracted. When the
 //! charges become large, all shards replace them with a measurement.
 
-use millrace_coordinator::Growth;
+use millrace_groups::Growth;
 use millrace_io::Mono;
 use millrace_io::budget::Reservation;
 

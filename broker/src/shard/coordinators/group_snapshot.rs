@@ -12,7 +12,7 @@
 //! A snapshot is correct because:
 //!
 //! - It records a log offset, and everything after that offset is replayed on load (see
-//!   `snapshot.rs` in `millrace-coordinator`).
+//!   `snapshot.rs` in `millrace-groups`).
 //! - It is renamed into place only when the log is durable for everything that it contains.
 //! - Compaction keeps the tombstones after that offset
 //!   ([`millrace_engine::Log::keep_tombstones_from`]), so deleted state cannot reappear. Other
@@ -21,11 +21,11 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use millrace_coordinator::SnapshotWalk;
-use millrace_coordinator::snapshot_file::{
+use millrace_engine::Offset;
+use millrace_groups::SnapshotWalk;
+use millrace_groups::snapshot_file::{
     SNAPSHOT_FILE, SNAPSHOT_TEMPORARY_FILE, SnapshotBatch, Trailer,
 };
-use millrace_engine::Offset;
 use millrace_io::{Completion, FileRef, IoError, Mono, Op, OpenMode, Token};
 use tracing::warn;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use millrace_coordinator::{
+use millrace_groups::{
     AppendId, GroupCoordinator, GroupRequest, Output, RegexMatches, SnapshotWalk, StateChange,
     resolve,
 };

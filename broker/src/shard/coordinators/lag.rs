@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millrace_checks::rules;
-use millrace_coordinator::{GroupReport, MemberList};
+use millrace_groups::{GroupReport, MemberList};
 use millrace_io::{Mono, ShardId};
+use millrace_status::rules;
 
 use crate::metrics::group_lag::{self, GroupLag, GroupLags};
 use crate::shard::context::{Context, PartitionId};

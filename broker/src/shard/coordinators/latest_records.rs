@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use millrace_coordinator::snapshot_file::{SnapshotBatch, Trailer, read_batches};
 use millrace_engine::{BatchIter, LeaderEpoch};
+use millrace_groups::snapshot_file::{SnapshotBatch, Trailer, read_batches};
 
 use crate::shard::coordinators::group_snapshot::CHUNK_RECORDS;
 use crate::shard::coordinators::offsets_topic::{self, Entry};
@@ -138,7 +138,7 @@ impl LatestRecords {
 
 #[cfg(test)]
 mod tests {
-    use millrace_coordinator::snapshot_file::TRAILER_BYTES;
+    use millrace_groups::snapshot_file::TRAILER_BYTES;
     use millrace_io::WallMs;
 
     use super::*;

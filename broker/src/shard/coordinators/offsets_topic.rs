@@ -5,11 +5,11 @@
 //! the factor at the number of live brokers.
 
 use bytes::Bytes;
-use millrace_coordinator::{GroupRecord, partition_of};
 use millrace_engine::{
     BatchBuilder, BatchFlags, BatchIter, BatchSpec, OpenBatch, ProducerId, ProducerRules,
     ProducerStamp, TxnOutcome, ValidatedBatch, end_txn_of,
 };
+use millrace_groups::{GroupRecord, partition_of};
 use millrace_io::Now;
 use millrace_replication::Image;
 use millrace_replication::controller::NewTopic;
@@ -199,8 +199,8 @@ pub(crate) fn decode(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use millrace_coordinator::OffsetKey;
     use millrace_engine::{EndTxn, end_txn_batch};
+    use millrace_groups::OffsetKey;
 
     #[test]
     fn decode_skips_records_below_the_start_offset() {

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use millrace_coordinator::snapshot_file::{TRAILER_BYTES, Trailer};
 use millrace_engine::{LeaderEpoch, Offset, ReadPlan};
+use millrace_groups::snapshot_file::{TRAILER_BYTES, Trailer};
 use millrace_io::{Completion, IoError, Mono, Op, Token, Work};
 use millrace_net::ErrorCode;
 use millrace_transactions::TRANSACTION_TOPIC;

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use millrace_coordinator::GroupReport;
 use millrace_engine::{DeletedRecords, DeletionCause, LeaderEpoch};
+use millrace_groups::GroupReport;
 use millrace_io::ticket::REQUESTS_MAX;
 use tracing::warn;
 

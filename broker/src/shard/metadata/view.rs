@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use millrace_checks::forecast::DiskHistory;
 use millrace_io::ShardId;
 use millrace_net::messages::api_versions::LogDirReport;
 use millrace_quorum::{Quorum, RoleName};
 use millrace_replication::BrokerId;
 use millrace_replication::control::read_kraft_voters;
+use millrace_status::forecast::DiskHistory;
 use millrace_wire::Uuid;
 
 use crate::metrics::cluster::ClusterView;

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use millrace_client::error_name;
-use millrace_coordinator::{COPIED_EPOCH, GroupRequest, GroupResponse, Requester};
+use millrace_groups::{COPIED_EPOCH, GroupRequest, GroupResponse, Requester};
 use millrace_mirror::offset_gate::{OffsetGate, Release, Snapshot, SourceEnds};
 use millrace_mirror::protocol::{Ends, GroupSync};
 use millrace_mirror::visibility::{self, HIDDEN_GROUPS, PROBE};

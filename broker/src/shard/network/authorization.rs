@@ -15,7 +15,7 @@ use std::cell::RefCell;
 use millrace_authorizer::{
     Authorizer, AuthorizerConfig, CLUSTER_NAME, Operation, Requester, Resource, ResourceKind,
 };
-use millrace_coordinator::{GroupRequest, ShareRequest, StreamsRequest};
+use millrace_groups::{GroupRequest, ShareRequest, StreamsRequest};
 use millrace_io::Mono;
 use millrace_io::slab::Key;
 use millrace_net::{ApiKey, ErrorCode};

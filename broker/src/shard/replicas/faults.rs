@@ -1,6 +1,6 @@
 //! Lists the replicas that cannot do their work, for `doctor` and the admin page.
 
-use millrace_checks::Check;
+use millrace_status::Check;
 
 use crate::metrics::findings::ReplicaFault;
 use crate::shard::context::{Context, PartitionId};

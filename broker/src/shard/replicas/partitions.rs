@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use millrace_coordinator::GroupRequest;
 use millrace_engine::{LeaderEpoch, Log, LogEvent, Opening, ProducerError, Shedding};
+use millrace_groups::GroupRequest;
 use millrace_io::slab::{Key, Slab};
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, Op};

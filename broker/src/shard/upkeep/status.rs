@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use millrace_checks::Check;
 use millrace_net::messages::api_versions::DirMoveReport;
+use millrace_status::Check;
 
 use crate::metrics::findings::ReplicaFault;
 use crate::shard::context::{Context, PartitionId};

@@ -14,8 +14,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_checks::rules::BatchRates;
 use millrace_net::messages::api_versions::TopicUsage;
+use millrace_status::rules::BatchRates;
 
 use super::load::{NodeLoad, rate};
 

@@ -4,7 +4,7 @@
 mod ledger;
 mod worker;
 
-use millrace_coordinator::partition_of;
+use millrace_groups::partition_of;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::initialize_share_group_state::{
     self as initialize, InitializeShareGroupStateRequest,

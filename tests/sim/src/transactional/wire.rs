@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use millrace_coordinator::partition_of;
 use millrace_engine::{BatchBuilder, BatchFlags, BatchSpec, ProducerStamp};
+use millrace_groups::partition_of;
 use millrace_net::ErrorCode;
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,

@@ -4,7 +4,6 @@
 //! a misrouted client would read or write the wrong data, so a mismatch returns
 //! REBOOTSTRAP_REQUIRED. Source: KIP-1242.
 
-use millrace_checks::{failover, logins};
 use millrace_io::ShardId;
 use millrace_net::api_versions::{advertised, list};
 use millrace_net::messages::api_versions::{
@@ -13,6 +12,7 @@ use millrace_net::messages::api_versions::{
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{feature_level, supported_features};
+use millrace_status::{failover, logins};
 
 use crate::metrics::report::ReportKind;
 use crate::shard::api::Handler;

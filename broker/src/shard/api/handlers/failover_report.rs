@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use millrace_authorizer::Operation;
-use millrace_checks::failover::PARTITIONS_FIGURE;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::{ApiVersionsResponse, BalancerFigure, NodeReport};
+use millrace_status::failover::PARTITIONS_FIGURE;
 
 use crate::config::common;
 use crate::shard::api::Handler;

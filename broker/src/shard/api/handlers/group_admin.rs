@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupRequest, GroupResponse};
+use millrace_groups::{GroupRequest, GroupResponse};
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,

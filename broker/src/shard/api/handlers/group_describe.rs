@@ -1,7 +1,7 @@
 //! ConsumerGroupDescribe, ShareGroupDescribe and StreamsGroupDescribe.
 
 use millrace_authorizer::ResourceKind;
-use millrace_coordinator::{GroupRequest, GroupResponse, ShareRequest, StreamsRequest};
+use millrace_groups::{GroupRequest, GroupResponse, ShareRequest, StreamsRequest};
 use millrace_net::messages::{
     consumer_group_describe as consumer, share_group_describe as share,
     streams_group_describe as streams,

@@ -2,7 +2,7 @@
 //! protocol, ConsumerGroupHeartbeat (KIP-848) and ShareGroupHeartbeat (KIP-932).
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupRequest, GroupResponse, ShareRequest};
+use millrace_groups::{GroupRequest, GroupResponse, ShareRequest};
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use millrace_net::messages::heartbeat::HeartbeatRequest;

@@ -1,7 +1,7 @@
 //! Shared handling of group requests. Each request is split into one request per group, those go to
 //! the coordinators, and the API's own module assembles the results.
 
-use millrace_coordinator::{GroupRequest, GroupResponse, Requester};
+use millrace_groups::{GroupRequest, GroupResponse, Requester};
 use millrace_net::ErrorCode;
 
 use crate::shard::api::Handler;

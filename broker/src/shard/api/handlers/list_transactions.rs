@@ -1,7 +1,7 @@
 //! ListTransactions, versions 0 to 2. Source: KIP-664, KIP-994, KIP-1152.
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{Pattern, is_valid_pattern};
+use millrace_groups::{Pattern, is_valid_pattern};
 use millrace_net::ErrorCode;
 use millrace_net::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,

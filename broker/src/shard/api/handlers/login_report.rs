@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::Operation;
-use millrace_checks::logins::LoginKind;
 use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::{ApiVersionsResponse, NodeReport, SettingReport};
 use millrace_sasl::Mechanism;
+use millrace_status::logins::LoginKind;
 
 use crate::config::common::broker_listeners;
 use crate::shard::api::Handler;

@@ -1,7 +1,7 @@
 //! OffsetCommit and OffsetDelete.
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupRequest, GroupResponse, Requester, commit_response};
+use millrace_groups::{GroupRequest, GroupResponse, Requester, commit_response};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use millrace_net::messages::offset_delete::{

@@ -1,7 +1,7 @@
 //! OffsetFetch, versions 1 to 10. Version 8 adds batching of groups, and version 10 topic ids.
 
 use millrace_authorizer::Operation;
-use millrace_coordinator::{GroupRequest, GroupResponse};
+use millrace_groups::{GroupRequest, GroupResponse};
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse,

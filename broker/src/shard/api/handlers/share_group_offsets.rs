@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use millrace_authorizer::{Operation, ResourceKind};
-use millrace_coordinator::{GroupResponse, ShareRequest};
+use millrace_groups::{GroupResponse, ShareRequest};
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponsePartition,

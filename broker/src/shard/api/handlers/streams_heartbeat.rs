@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use millrace_coordinator::{GroupResponse, StreamsRequest, StreamsStatus};
+use millrace_groups::{GroupResponse, StreamsRequest, StreamsStatus};
 use millrace_net::ErrorCode;
 use millrace_net::messages::streams_group_heartbeat::{
     StreamsGroupHeartbeatRequest as Request, StreamsGroupHeartbeatResponse as Response,

@@ -4,7 +4,7 @@
 //! The request goes to the group coordinator. If the offsets partition has no open transaction for
 //! the producer, it then goes to the transaction coordinator and back to the group coordinator.
 
-use millrace_coordinator::{GroupRequest, GroupResponse, commit_response};
+use millrace_groups::{GroupRequest, GroupResponse, commit_response};
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::messages::offset_commit::{

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use millrace_checks::storage::Stage;
 use millrace_engine::{Offset, SpaceLevel};
+use millrace_status::storage::Stage;
 
 use super::{Candidate, RETRY_MS, URGENT_CHECK_MS};
 use crate::metrics::savings::StageBytes;

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use millrace_coordinator::partition_of;
 use millrace_engine::{BatchBuilder, BatchFlags, BatchIter, BatchSpec, ProducerId, ProducerStamp};
+use millrace_groups::partition_of;
 use millrace_mirror::protocol::{self, Action, Response, Status};
 use millrace_net::messages::{
     alter_partition_reassignments as reassign, create_partitions, create_topics, delete_records,

@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_check_under_its_severity() {
-        let manual = include_str!("../../../docs/TROUBLESHOOTING.md");
+        let manual = include_str!("../../docs/TROUBLESHOOTING.md");
         let general = Check::ALL.iter().map(|check| (check.name(), check.severity()));
         let failover = FailoverCheck::ALL.iter().map(|check| (check.name(), check.severity()));
 

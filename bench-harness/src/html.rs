@@ -1,9 +1,9 @@
 //! Writes a report as a self-contained HTML page, without scripts or external resources.
 //!
-//! The validity checks come before the figures. External text is escaped, and the page's content
-//! security policy forbids scripts and loading resources.
+//! The validity checks come before the figures. The templates escape all text, and the page's
+//! content security policy forbids scripts and loading resources.
 
-pub mod figure;
+mod figure;
 mod max;
 mod maxima;
 mod versus;
@@ -15,7 +15,7 @@ pub(crate) use maxima::p99_by_throughput;
 pub(crate) use versus::comparison_charts;
 pub use versus::versus_page;
 
-use std::fmt::Write as _;
+use maud::{DOCTYPE, Html, html};
 
 use crate::chart::{Axis, Chart, Scale, Series};
 use crate::figures::Figures;
@@ -37,22 +37,6 @@ pub struct Page {
     pub charts: Vec<Chart>,
 }
 
-/// Escapes text for HTML content and attribute values.
-pub fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '"' => out.push_str("&quot;"),
-            '\'' => out.push_str("&#39;"),
-            other => out.push(other),
-        }
-    }
-    out
-}
-
 /// Returns a page for one or more runs, without a summary.
 pub fn page(runs: &[RunResult]) -> String {
     let title = match runs {
@@ -66,119 +50,115 @@ pub fn page(runs: &[RunResult]) -> String {
 impl Page {
     /// Returns the page with a section for each run.
     pub fn html(&self, runs: &[RunResult]) -> String {
-        let mut out = head(&self.title, &self.lead);
-        // The verdicts precede all figures, including the summary.
-        if let [run] = runs {
-            out.push_str(&verdicts(run));
-        }
+        let body = html! {
+            // The verdicts precede all figures, including the summary.
+            @if let [run] = runs { (verdicts(run)) }
+            @for figures in &self.tables { (table(figures)) }
+            @for chart in &self.charts { (chart.figure(&[])) }
 
-        for figures in &self.tables {
-            out.push_str(&table(figures));
-        }
-        for chart in &self.charts {
-            out.push_str(&chart.html());
-        }
-
-        for run in runs {
-            if runs.len() > 1 {
-                // Writing to a string does not fail.
-                let _written = write!(out, "<h2>{}</h2>", escape(&run.target));
-                let _written = write!(out, "<p class=\"soft\">{}</p>", escape(&run_line(run)));
-                out.push_str(&verdicts(run));
+            @for run in runs {
+                @if runs.len() > 1 {
+                    h2 { (run.target) }
+                    p.soft { (run_line(run)) }
+                    (verdicts(run))
+                }
+                (tiles(run))
+                @for chart in charts(run) { (chart.figure(&[])) }
+                (table(&percentiles(run)))
+                (facts(run))
             }
-            out.push_str(&section(run));
+        };
+        document(&self.title, &self.lead, &body)
+    }
+}
+
+/// Returns a whole page, in which `body` follows the heading and the introductory sentence.
+fn document(title: &str, lead: &str, body: &Html) -> String {
+    const STYLE: Html = Html::from_already_escaped_const(include_str!("html/style.css"));
+    const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
+
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                title { (title) " - millrace-bench" }
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta http-equiv="Content-Security-Policy" content=(POLICY);
+                style { (STYLE) }
+            }
+            body {
+                h1 { (title) }
+                p.soft { (lead) }
+                (body)
+            }
         }
-
-        out.push_str("</body></html>\n");
-        out
-    }
+        "\n"
+    };
+    page.into_string()
 }
 
-/// Returns the start of a page, up to its introductory sentence.
-fn head(title: &str, lead: &str) -> String {
-    let title = escape(title);
-    let style = include_str!("html/style.css");
-    format!(
-        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title} - millrace-bench</title>\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\
-         <style>{style}</style></head><body><h1>{title}</h1><p class=\"soft\">{}</p>",
-        escape(lead)
-    )
-}
-
-fn table(figures: &Figures) -> String {
-    let mut out = format!("<h3>{}</h3><div class=\"scroll\"><table><tr>", escape(&figures.title));
-    for column in &figures.columns {
-        let _written = write!(out, "<th>{}</th>", escape(column));
-    }
-    for row in &figures.rows {
-        out.push_str("</tr><tr>");
-        for cell in row {
-            let _written = write!(out, "<td>{}</td>", escape(cell));
+fn table(figures: &Figures) -> Html {
+    html! {
+        h3 { (figures.title) }
+        div.scroll {
+            table {
+                tr { @for column in &figures.columns { th { (column) } } }
+                @for row in &figures.rows {
+                    tr { @for cell in row { td { (cell) } } }
+                }
+            }
         }
     }
-    out.push_str("</tr></table></div>");
-    out
 }
 
-/// Returns the figures, the charts and the environment of one run.
-fn section(result: &RunResult) -> String {
-    let mut out = tiles(result);
-    for chart in charts(result) {
-        out.push_str(&chart.html());
+/// Returns a run's verdicts as a list.
+fn verdicts(result: &RunResult) -> Html {
+    html! {
+        ul.verdicts {
+            @if result.is_interrupted {
+                li.unchecked {
+                    b { "ended early" }
+                    "the results cover only the completed part of the run"
+                }
+            }
+            @for verdict in &result.verdicts {
+                @if verdict.check == "integrity" {
+                    (verdict_item(verdict, "first examples", &result.integrity.examples))
+                } @else {
+                    (verdict_item(verdict, "", &[]))
+                }
+            }
+        }
     }
-    out.push_str(&table(&percentiles(result)));
-    out.push_str(&facts(result));
-    out
-}
-
-/// Returns a run's verdicts as an HTML list.
-fn verdicts(result: &RunResult) -> String {
-    let mut out = String::from("<ul class=\"verdicts\">");
-    if result.is_interrupted {
-        out.push_str(
-            "<li class=\"unchecked\"><b>ended early</b>the results cover only the completed \
-             part of the run</li>",
-        );
-    }
-
-    for verdict in &result.verdicts {
-        let is_about_records = verdict.check == "integrity";
-        let examples = if is_about_records { &result.integrity.examples[..] } else { &[] };
-        out.push_str(&verdict_item(verdict, "first examples", examples));
-    }
-    out.push_str("</ul>");
-    out
 }
 
 /// Returns a list item for a verdict. Any `lines` are collapsed under `summary`.
-fn verdict_item(verdict: &Verdict, summary: &str, lines: &[String]) -> String {
+fn verdict_item(verdict: &Verdict, summary: &str, lines: &[String]) -> Html {
     let state = match verdict.state {
         State::Failed => "failed",
         State::Unchecked => "unchecked",
         State::Passed => "passed",
     };
-    let check = escape(&verdict.check);
-    let explanation = escape(&verdict.explanation);
 
-    let mut out = format!("<li class=\"{state}\"><b>{check} {state}</b>{explanation}");
-    if !lines.is_empty() {
-        let _written = write!(out, "<details><summary>{summary}</summary>");
-        for line in lines {
-            let _written = write!(out, "<div>{}</div>", escape(line));
+    html! {
+        li class=(state) {
+            b { (verdict.check) " " (state) }
+            (verdict.explanation)
+            @if !lines.is_empty() {
+                details {
+                    summary { (summary) }
+                    @for line in lines { div { (line) } }
+                }
+            }
         }
-        out.push_str("</details>");
     }
-
-    out.push_str("</li>");
-    out
 }
 
 /// Returns the main figures of a run, each in its own box.
-fn tiles(result: &RunResult) -> String {
-    let mut tiles: Vec<(String, String)> = Vec::new();
-    let mut tile = |name: &str, value: String| tiles.push((name.to_owned(), value));
+fn tiles(result: &RunResult) -> Html {
+    let mut tiles = Vec::new();
+    let mut tile = |name: &'static str, value: String| tiles.push((name, value));
 
     if result.publish.count > 0 {
         tile("publish p50", time(result.publish.p50));
@@ -204,13 +184,11 @@ fn tiles(result: &RunResult) -> String {
         tile("caught up after", format!("{seconds:.0} s"));
     }
 
-    let mut out = String::from("<dl class=\"tiles\">");
-    for (name, value) in tiles {
-        let _written =
-            write!(out, "<div><dt>{}</dt><dd>{}</dd></div>", escape(&name), escape(&value));
+    html! {
+        dl.tiles {
+            @for (name, value) in tiles { div { dt { (name) } dd { (value) } } }
+        }
     }
-    out.push_str("</dl>");
-    out
 }
 
 fn seconds(value: f64) -> String {
@@ -372,7 +350,7 @@ fn percentiles(result: &RunResult) -> Figures {
 }
 
 /// Returns a table of a run's target, batches, errors and machine.
-fn facts(result: &RunResult) -> String {
+fn facts(result: &RunResult) -> Html {
     let mut facts: Vec<(String, String)> = vec![("target".to_owned(), result.bootstrap.clone())];
     if let Some(process) = &result.process {
         facts.push(("process".to_owned(), format!("{} ({})", process.name, process.pid)));
@@ -399,21 +377,21 @@ fn facts(result: &RunResult) -> String {
             .iter()
             .map(|(reason, count)| ("refused".to_owned(), format!("{count} records: {reason}"))),
     );
-    environment(result, facts)
+    environment(result, &facts)
 }
 
 /// Returns a table of `facts` and the machine's properties, followed by the command line.
-fn environment(result: &RunResult, mut facts: Vec<(String, String)>) -> String {
-    facts.extend(result.host.0.iter().cloned());
-    let mut out = String::from("<h3>Environment and settings</h3><table class=\"facts\">");
-    for (name, value) in facts {
-        let _written =
-            write!(out, "<tr><td>{}</td><td>{}</td></tr>", escape(&name), escape(&value));
+fn environment(result: &RunResult, facts: &[(String, String)]) -> Html {
+    let command: Vec<String> = result.command.iter().map(|word| quoted(word)).collect();
+    html! {
+        h3 { "Environment and settings" }
+        table.facts {
+            @for (name, value) in facts.iter().chain(&result.host.0) {
+                tr { td { (name) } td { (value) } }
+            }
+        }
+        pre { (command.join(" ")) }
     }
-
-    let command = result.command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
-    let _written = write!(out, "</table><pre>{}</pre>", escape(&command));
-    out
 }
 
 /// Quotes a word for a shell, if necessary.

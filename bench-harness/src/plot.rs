@@ -4,16 +4,15 @@
 pub(crate) mod bars;
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use bars::BarChart;
+use maud::html;
 use millrace_load::stats::Spread;
 
 use crate::chart::{Axis, Chart, Dot, Frame, Scale, Series};
 use crate::compare::SuiteResult;
-use crate::html::escape;
 use crate::report::Report;
 use crate::suites::{LatencyResult, OverloadResult};
 use crate::units::time;
@@ -85,15 +84,17 @@ impl<'a> Plots<'a> {
         let width =
             20 + CHARACTER_WIDTH * text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
         let height = LINE_HEIGHT * (text.lines().count() + 1);
-        let mut svg = format!(
-            "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' \
-             font-family='monospace' font-size='13'><rect width='100%' height='100%' fill='white'/>"
-        );
-
-        for (line, y) in text.lines().map(escape).zip((20..).step_by(LINE_HEIGHT)) {
-            write!(svg, "<text x='10' y='{y}' xml:space='preserve'>{line}</text>")?;
-        }
-        self.svg("table", &(svg + "</svg>"))
+        let svg = html! {
+            svg xmlns="http://www.w3.org/2000/svg" width=(width) height=(height)
+                font-family="monospace" font-size="13"
+            {
+                rect width="100%" height="100%" fill="white" {}
+                @for (line, y) in text.lines().zip((20_usize..).step_by(LINE_HEIGHT)) {
+                    text x="10" y=(y) xml:space="preserve" { (line) }
+                }
+            }
+        };
+        self.svg("table", &svg.into_string())
     }
 
     /// Draws the CPU cost of each suite, the latencies at each rate, and the throughput under

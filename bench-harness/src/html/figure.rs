@@ -1,55 +1,40 @@
 //! Embeds a chart in a page. Each chart is drawn twice, for wide and for narrow windows, so that its
 //! text keeps the size of the page's. The style sheet replaces the colours for dark mode.
 
-use std::fmt::Write as _;
+use maud::{Html, html};
 
-use super::escape;
 use crate::chart::{COLOURS, Chart, Dot, Frame};
 
 impl Chart {
-    /// Returns the chart as an HTML figure with its title and legend.
-    pub fn html(&self) -> String {
-        self.html_with(&[])
-    }
+    /// Returns the chart as a figure with its title and legend.
+    pub(super) fn figure(&self, dots: &[Dot]) -> Html {
+        html! {
+            figure {
+                figcaption { h3 { (self.title) } p { (self.note) } }
+                @if self.series.len() > 1 {
+                    ul.legend {
+                        @for (index, series) in self.series.iter().enumerate() {
+                            li { i class={ "c" (index % COLOURS.len()) } {} (series.name) }
+                        }
+                    }
+                }
 
-    pub(crate) fn html_with(&self, dots: &[Dot]) -> String {
-        let mut out = String::new();
-        // Writing to a string does not fail.
-        let _written = write!(
-            out,
-            "<figure><figcaption><h3>{}</h3><p>{}</p></figcaption>",
-            escape(&self.title),
-            escape(&self.note)
-        );
+                @for (class, size) in [("wide", (760, 260)), ("narrow", (340, 230))] {
+                    div class=(class) role="img" aria-label=(self.title) {
+                        // `plotters` escapes the text of a drawing.
+                        (Html::from_already_escaped(self.svg_with(dots, size, Frame::Embedded)))
+                    }
+                }
 
-        if self.series.len() > 1 {
-            out.push_str("<ul class=\"legend\">");
-            for (index, series) in self.series.iter().enumerate() {
-                let colour = index % COLOURS.len();
-                let name = escape(&series.name);
-                let _written = write!(out, "<li><i class=\"c{colour}\"></i>{name}</li>");
+                @if !self.marks.is_empty() {
+                    ol.soft {
+                        @for (time, event) in &self.marks {
+                            li { (format!("at {time:.2}: {event}")) }
+                        }
+                    }
+                }
             }
-            out.push_str("</ul>");
         }
-
-        for (class, size) in [("wide", (760, 260)), ("narrow", (340, 230))] {
-            let title = escape(&self.title);
-            let svg = self.svg_with(dots, size, Frame::Embedded);
-            let _written = write!(
-                out,
-                "<div class=\"{class}\" role=\"img\" aria-label=\"{title}\">{svg}</div>"
-            );
-        }
-
-        if !self.marks.is_empty() {
-            out.push_str("<ol class=\"soft\">");
-            for (time, event) in &self.marks {
-                let _written = write!(out, "<li>at {time:.2}: {}</li>", escape(event));
-            }
-            out.push_str("</ol>");
-        }
-        out.push_str("</figure>");
-        out
     }
 }
 
@@ -72,7 +57,7 @@ mod tests {
             marks: vec![(0.5, "<script>".to_owned())],
         };
 
-        let html = chart.html();
+        let html = chart.figure(&[]).into_string();
         assert!(!html.contains("<script") && !html.contains("'y'") && html.contains("a &amp; b"));
         assert!(!html.contains("NaN") && !html.contains("inf"), "{html}");
     }

@@ -1,7 +1,9 @@
 //! The report of a search on several targets, with one chart of their p99 against throughput.
 
+use maud::html;
+
 use super::max::{completed_trials, empty_page};
-use super::{TIMES, environment, head, table};
+use super::{TIMES, document, environment, table};
 use crate::chart::{Axis, Chart, Dot, Scale, Series, Shape};
 use crate::figures::Figures;
 use crate::run::max::{Maximum, RateTrial};
@@ -14,21 +16,19 @@ pub fn maxima_page(maxima: &[Maximum]) -> String {
         return empty_page();
     };
 
-    let mut out = head("Highest sustained rates", &plan_line(&first.result.plan));
     let (chart, dots) = p99_by_throughput(maxima);
-    out.push_str(&chart.html_with(&dots));
-    out.push_str(&table(&maxima_figures(maxima)));
-
-    for maximum in maxima {
-        if let Some(reported) = maximum.reported() {
-            let title = format!("Tested rates of {}", reported.target);
-            out.push_str(&table(&Figures { title, ..tried_figures(maximum) }));
+    let body = html! {
+        (chart.figure(&dots))
+        (table(&maxima_figures(maxima)))
+        @for maximum in maxima {
+            @if let Some(reported) = maximum.reported() {
+                @let title = format!("Tested rates of {}", reported.target);
+                (table(&Figures { title, ..tried_figures(maximum) }))
+            }
         }
-    }
-
-    out.push_str(&environment(&first.result, Vec::new()));
-    out.push_str("</body></html>\n");
-    out
+        (environment(&first.result, &[]))
+    };
+    document("Highest sustained rates", &plan_line(&first.result.plan), &body)
 }
 
 /// Returns a chart with a line for each target that tested a rate, and a dot for each such rate.

@@ -2,9 +2,10 @@
 //! of each workload.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
-use super::{SECONDS, TIMES, distribution, environment, escape, head, plain, table, verdict_item};
+use maud::{Html, html};
+
+use super::{SECONDS, TIMES, distribution, document, environment, plain, table, verdict_item};
 use crate::chart::{Axis, Chart, Scale, Series};
 use crate::run::result::{RunResult, Second, State, Verdict};
 use crate::run::text::plan_line;
@@ -23,51 +24,37 @@ pub fn versus_page(comparisons: &[Comparison]) -> String {
     let lead = "Each target runs the same workloads in rounds of alternating order. Ratios are computed \
         within a round.";
 
-    let mut out = head(&title, lead);
-    out.push_str(&failures(comparisons));
-    for figures in
-        [figures(comparisons), ratios(comparisons)].iter().filter(|table| !table.rows.is_empty())
-    {
-        out.push_str(&table(figures));
-    }
+    let mut sides = comparisons.iter().flat_map(|comparison| &comparison.sides);
+    let first_run = sides.find_map(|side| side.runs.first());
 
-    for comparison in comparisons {
-        let load = &comparison.load;
-        // Writing to a string does not fail.
-        let _written = write!(
-            out,
-            "<h2>{}</h2><p>{}</p><p class=\"soft\">{}</p><ul class=\"verdicts\">",
-            escape(&load.name),
-            escape(&load.description),
-            escape(&plan_line(&load.plan))
-        );
-        // The failures are already at the top of the page.
-        for verdict in comparison.verdicts().iter().filter(|verdict| verdict.state != State::Failed)
-        {
-            out.push_str(&verdict_item(verdict, "", &[]));
+    let body = html! {
+        (failures(comparisons))
+        @for summary in [figures(comparisons), ratios(comparisons)] {
+            @if !summary.rows.is_empty() { (table(&summary)) }
         }
-        out.push_str("</ul>");
 
-        out.push_str(&cpu_bars(comparison));
-        for chart in comparison_charts(comparison) {
-            out.push_str(&chart.html());
+        @for comparison in comparisons {
+            h2 { (comparison.load.name) }
+            p { (comparison.load.description) }
+            p.soft { (plan_line(&comparison.load.plan)) }
+            ul.verdicts {
+                @for verdict in comparison.verdicts() {
+                    // The failures are already at the top of the page.
+                    @if verdict.state != State::Failed { (verdict_item(&verdict, "", &[])) }
+                }
+            }
+            (cpu_bars(comparison))
+            @for chart in comparison_charts(comparison) { (chart.figure(&[])) }
         }
-    }
 
-    let first = comparisons
-        .iter()
-        .flat_map(|comparison| &comparison.sides)
-        .find_map(|side| side.runs.first());
-    if let Some(result) = first {
-        out.push_str(&environment(result, Vec::new()));
-    }
-    out.push_str("</body></html>\n");
-    out
+        @if let Some(result) = first_run { (environment(result, &[])) }
+    };
+    document(&title, lead, &body)
 }
 
 /// Lists the failed checks, with lost records first. Many failures of another check are folded into
 /// one item, so that they do not hide the rest of the page.
-fn failures(comparisons: &[Comparison]) -> String {
+fn failures(comparisons: &[Comparison]) -> Html {
     // The key is whether a check may be folded, and its name. Integrity therefore sorts first.
     let mut kinds: BTreeMap<(bool, &str), Vec<Verdict>> = BTreeMap::new();
     for comparison in comparisons {
@@ -79,47 +66,57 @@ fn failures(comparisons: &[Comparison]) -> String {
         }
     }
 
-    let mut out = String::from("<ul class=\"verdicts\">");
-    for ((may_fold, check), verdicts) in kinds {
-        if may_fold && verdicts.len() > UNFOLDED_MAX {
-            let details = verdicts
-                .iter()
-                .map(|verdict| format!("{}: {}", verdict.check, verdict.explanation));
-            let explanation = format!("in {} cases", verdicts.len());
-            let folded = Verdict { check: check.to_owned(), state: State::Failed, explanation };
-            out.push_str(&verdict_item(&folded, "details", &details.collect::<Vec<_>>()));
-        } else {
-            out.extend(verdicts.iter().map(|verdict| verdict_item(verdict, "", &[])));
+    html! {
+        ul.verdicts {
+            @for ((may_fold, check), verdicts) in kinds {
+                @if may_fold && verdicts.len() > UNFOLDED_MAX {
+                    (folded_item(check, &verdicts))
+                } @else {
+                    @for verdict in &verdicts { (verdict_item(verdict, "", &[])) }
+                }
+            }
         }
     }
-    out + "</ul>"
+}
+
+/// Returns one list item for all failures of a check.
+fn folded_item(check: &str, failures: &[Verdict]) -> Html {
+    let details =
+        failures.iter().map(|verdict| format!("{}: {}", verdict.check, verdict.explanation));
+    let explanation = format!("in {} cases", failures.len());
+    let folded = Verdict { check: check.to_owned(), state: State::Failed, explanation };
+    verdict_item(&folded, "details", &details.collect::<Vec<_>>())
 }
 
 /// Returns bars for the CPU time per GB of each target and of the baselines.
-fn cpu_bars(comparison: &Comparison) -> String {
+fn cpu_bars(comparison: &Comparison) -> Html {
     let sides =
         comparison.sides.iter().filter_map(|side| Some((side.label(), side.cpu_s_per_gb()?)));
     let bars: Vec<(String, f64)> =
         sides.chain(comparison.raw_cpu_s_per_gb.map(|raw| ("raw limit".to_owned(), raw))).collect();
     let Some(highest) = bars.iter().map(|(_, cpu)| *cpu).reduce(f64::max) else {
-        return String::new();
+        return Html::default();
     };
 
-    let mut out = String::from(
-        "<figure><figcaption><h3>CPU-seconds per GB</h3><p>The raw limit is a minimal server \
-         that only receives, writes and sends the same batches, and is never \
-         idle.</p></figcaption><dl class=\"bars\">",
-    );
-    for (name, cpu) in bars {
-        let name = escape(&name);
-        // The longest bar takes 80 % of the width, and its label follows it.
-        let width_percent = cpu / highest.max(1e-9) * 80.0;
-        let _written = write!(
-            out,
-            "<dt>{name}</dt><dd><i style=\"width:{width_percent:.1}%\"></i>{cpu:.2}</dd>"
-        );
+    html! {
+        figure {
+            figcaption {
+                h3 { "CPU-seconds per GB" }
+                p {
+                    "The raw limit is a minimal server that only receives, writes and sends the "
+                    "same batches, and is never idle."
+                }
+            }
+            dl.bars {
+                @for (name, cpu) in bars {
+                    // The longest bar takes 80 % of the width, and its label follows it.
+                    @let width_percent = cpu / highest.max(1e-9) * 80.0;
+                    dt { (name) }
+                    dd { i style=(format!("width:{width_percent:.1}%")) {} (format!("{cpu:.2}")) }
+                }
+            }
+        }
     }
-    out + "</dl></figure>"
 }
 
 /// Returns charts that compare the typical runs of the targets.

@@ -1,6 +1,7 @@
 //! `millrace health` requests a health check of the admin port. The container image has no other
 //! HTTP client.
 
+use std::iter;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -10,6 +11,7 @@ use serde_json::json;
 
 use super::address::admin_address;
 use super::error::CliError;
+use super::outage::retry_while;
 use super::output::{self, Output};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,18 +63,18 @@ impl Health {
 
         let started = Instant::now();
         let mut reported = String::new();
-        let result = loop {
-            match self.request() {
-                Err(error) if started.elapsed().as_secs() < self.wait => {
-                    if reported != error.message() {
-                        error.message().clone_into(&mut reported);
-                        output::warn(&format!("{reported}; waiting"));
-                    }
-                    std::thread::sleep(if self.check == FAILOVER { FAILOVER_PAUSE } else { PAUSE });
+        let is_pending = |result: &Result<String, CliError>| match result {
+            Err(error) if started.elapsed().as_secs() < self.wait => {
+                if reported != error.message() {
+                    error.message().clone_into(&mut reported);
+                    output::warn(&format!("{reported}; waiting"));
                 }
-                result => break result,
+                true
             }
+            Ok(_) | Err(_) => false,
         };
+        let pause = if self.check == FAILOVER { FAILOVER_PAUSE } else { PAUSE };
+        let result = retry_while(iter::repeat(pause), || self.request(), is_pending);
 
         if self.json || result.is_ok() {
             let message = result.as_deref().unwrap_or_else(|error| error.message());

@@ -7,7 +7,7 @@ mod status;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use millrace_mirror::protocol::{Action, Request, Response, Stage, Status};
@@ -20,6 +20,7 @@ use crate::Common;
 use crate::address::Addresses;
 use crate::cluster::Cluster;
 use crate::error::CliError;
+use crate::outage::{every, retry_while};
 use crate::progress::Progress;
 use crate::{irreversible, output};
 
@@ -360,15 +361,22 @@ impl Promote {
         }
 
         // The losses are complete only once the brokers have compared the mirror with its source.
-        let deadline = Instant::now() + COMPARISON_TIME_MAX.min(Duration::from_secs(self.timeout));
+        let limit = COMPARISON_TIME_MAX.min(Duration::from_secs(self.timeout));
         let awaits_comparison = |status: &Status| {
             !status.is_compared && status.mirror.state.is_following() && status.errors.is_empty()
         };
-        while !self.force && awaits_comparison(&status) && Instant::now() < deadline {
-            std::thread::sleep(POLL_INTERVAL);
-            match describe(cluster, &status.mirror.name) {
-                Err(error) if error.is_retriable() => {}
-                result => status = result?,
+        if !self.force && awaits_comparison(&status) {
+            let refresh = || {
+                status = describe(cluster, &status.mirror.name)?;
+                Ok(awaits_comparison(&status))
+            };
+            let refreshed = retry_while(every(POLL_INTERVAL, limit), refresh, |result| {
+                result.as_ref().map_or_else(CliError::is_retriable, |awaits| *awaits)
+            });
+            if let Err(error) = refreshed
+                && !error.is_retriable()
+            {
+                return Err(error);
             }
         }
 
@@ -396,23 +404,17 @@ impl Promote {
         name: &str,
         mut listed: BTreeSet<String>,
     ) -> Result<(), CliError> {
-        let started = Instant::now();
         let mut progress = Progress::new();
-        loop {
-            std::thread::sleep(POLL_INTERVAL);
-            let is_late = started.elapsed().as_secs() >= self.timeout;
-            let status = match describe(cluster, name) {
-                Err(error) if error.is_retriable() && !is_late => continue,
-                result => result?,
-            };
-
+        // An attempt returns what the promotion still waits for.
+        let attempt = || {
+            let status = describe(cluster, name)?;
             for line in losses::of_promotion(&status) {
                 if listed.insert(line.clone()) {
                     output::warn(&line);
                 }
             }
             match status.mirror.state {
-                State::Promoted => return Ok(()),
+                State::Promoted => return Ok(None),
                 State::Draining | State::Promoting => check_promotable(&status)?,
                 State::Mirroring | State::Paused => {
                     return Err(CliError::refused("another command has cancelled the promotion"));
@@ -420,15 +422,23 @@ impl Promote {
             }
 
             let reason = status.waiting_for.as_deref().unwrap_or("the last reports are due");
-            if is_late {
-                return Err(CliError::refused(format!(
-                    "mirror {name} is not promoted after {} s: {reason}",
-                    self.timeout
-                )));
-            }
             let lag = status::lag(&status).map_or("unknown".to_owned(), output::grouped);
             progress.show(&format!("promoting, lag {lag}: {reason}"));
-        }
+            Ok(Some(reason.to_owned()))
+        };
+
+        let pauses = every(POLL_INTERVAL, Duration::from_secs(self.timeout));
+        // The promotion has only just begun, so the first check waits too.
+        std::thread::sleep(POLL_INTERVAL);
+        let reason = retry_while(pauses, attempt, |result| {
+            result.as_ref().map_or_else(CliError::is_retriable, Option::is_some)
+        })?;
+
+        let Some(reason) = reason else { return Ok(()) };
+        Err(CliError::refused(format!(
+            "mirror {name} is not promoted after {} s: {reason}",
+            self.timeout
+        )))
     }
 }
 

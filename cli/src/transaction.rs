@@ -3,6 +3,8 @@
 pub(crate) mod producers;
 
 use std::collections::BTreeMap;
+use std::iter;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use millrace_net::ErrorCode;
@@ -16,6 +18,7 @@ use serde_json::{Value, json};
 use super::Common;
 use super::cluster::Cluster;
 use super::error::{CliError, Failures, check};
+use super::outage::retry_while;
 use super::output;
 use super::selector::{SELECTOR, Selector};
 use millrace_text::format_timestamp;
@@ -75,9 +78,9 @@ pub struct Selection {
 const ONGOING: &str = "Ongoing";
 /// A transaction in one of these states is not yet complete on all partitions.
 const OPEN: [&str; 3] = [ONGOING, "PrepareCommit", "PrepareAbort"];
-/// An abort is attempted this many times, with this pause, until the transaction has ended.
-const TRIES_MAX: u32 = 100;
-const PAUSE_MS: u64 = 50;
+/// An abort is repeated this many times, with this pause, until the transaction has ended.
+const RETRIES: usize = 100;
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Transaction {
     pub(super) fn run(self) -> Result<(), CliError> {
@@ -265,15 +268,18 @@ fn abort_one(cluster: &mut Cluster, name: &str) -> Result<String, CliError> {
         producer_epoch: -1,
     };
     // The coordinator returns CONCURRENT_TRANSACTIONS until the abort is complete.
-    for _ in 0..TRIES_MAX {
-        let response = cluster.node(node)?.call(&request)?;
-        if response.error_code != ErrorCode::ConcurrentTransactions.code() {
-            check(format_args!("transaction {name}"), response.error_code, None)?;
-            return Ok(format!("transaction {name} aborted"));
-        }
-        std::thread::sleep(std::time::Duration::from_millis(PAUSE_MS));
+    let concurrent = ErrorCode::ConcurrentTransactions.code();
+    let attempt = || Ok(cluster.node(node)?.call(&request)?.error_code);
+    let pauses = iter::repeat_n(RETRY_PAUSE, RETRIES);
+    let code =
+        retry_while(pauses, attempt, |result| matches!(result, Ok(code) if *code == concurrent))?;
+    if code == concurrent {
+        return Err(CliError::refused(format!(
+            "transaction {name} did not finish aborting in time"
+        ))
+        .hint("one of its partitions may be offline; see the broker's log"));
     }
 
-    Err(CliError::refused(format!("transaction {name} did not finish aborting in time"))
-        .hint("one of its partitions may be offline; see the broker's log"))
+    check(format_args!("transaction {name}"), code, None)?;
+    Ok(format!("transaction {name} aborted"))
 }

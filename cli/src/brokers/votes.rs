@@ -1,7 +1,7 @@
 //! Removes a broker from the voters of the metadata quorum, and adds it again, without losing the
 //! majority.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
@@ -12,6 +12,7 @@ use millrace_wire::Uuid;
 
 use crate::cluster::Cluster;
 use crate::error::{CliError, check};
+use crate::outage::{every, retry_while};
 use crate::output::Output;
 use crate::placement::drained;
 use crate::{Common, output};
@@ -232,19 +233,17 @@ fn retry(
         ErrorCode::DuplicateVoter,
     ];
 
-    let started = Instant::now();
-    loop {
-        let code = match quorum(cluster)? {
-            Some(quorum) if quorum.error_code == 0 => change(cluster, &quorum)?,
-            // There is no controller at the moment.
-            Some(_) | None => ErrorCode::RequestTimedOut.code(),
-        };
-        let is_transient = transient.iter().any(|error| error.code() == code);
-        if !is_transient || started.elapsed() > CHANGE_TIMEOUT {
-            return check(format_args!("voter change for broker {broker}"), code, None);
-        }
-        std::thread::sleep(RETRY_PAUSE);
-    }
+    let attempt = || match quorum(cluster)? {
+        Some(quorum) if quorum.error_code == 0 => change(cluster, &quorum),
+        // There is no controller at the moment.
+        Some(_) | None => Ok(ErrorCode::RequestTimedOut.code()),
+    };
+    let code = retry_while(
+        every(RETRY_PAUSE, CHANGE_TIMEOUT),
+        attempt,
+        |result| matches!(result, Ok(code) if transient.map(ErrorCode::code).contains(code)),
+    )?;
+    check(format_args!("voter change for broker {broker}"), code, None)
 }
 
 /// Returns the state of the quorum. Fails quickly if there is no controller.

@@ -3,6 +3,7 @@
 //! A read-only tier is being downloaded, so its deletion must lose nothing. The controller of a
 //! cluster checks every replica. This module checks the leaders, which covers a single node.
 
+use std::iter;
 use std::time::Duration;
 
 use millrace_net::ErrorCode;
@@ -14,10 +15,11 @@ use crate::cluster::Cluster;
 use crate::config::{self, Resource};
 use crate::error::CliError;
 use crate::offsets::EARLIEST_LOCAL;
+use crate::outage::retry_while;
 use crate::output::grouped;
 
 /// A refusal is retried for two heartbeats, because a new controller has no reports yet.
-const RETRIES: u32 = 4;
+const RETRIES: usize = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 fn new_value(set: &[(String, String)], setting: &str) -> Option<bool> {
@@ -47,21 +49,14 @@ pub(super) fn disable(
         return config::change(cluster, &resource, set, unset);
     }
 
-    let mut attempt = || {
+    let attempt = || {
         check_leaders(cluster, topic)?;
         config::change(cluster, &resource, set, unset)
     };
-    for _ in 0..RETRIES {
-        match attempt() {
-            Err(error)
-                if error.is_retriable() || error.code == Some(ErrorCode::PolicyViolation) =>
-            {
-                std::thread::sleep(RETRY_PAUSE);
-            }
-            result => return result,
-        }
-    }
-    attempt()
+    retry_while(iter::repeat_n(RETRY_PAUSE, RETRIES), attempt, |result| {
+        let Err(error) = result else { return false };
+        error.is_retriable() || error.code == Some(ErrorCode::PolicyViolation)
+    })
 }
 
 fn list_tiered(cluster: &Cluster, topic: &str) {

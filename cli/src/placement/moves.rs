@@ -18,7 +18,7 @@ use super::throttle::Throttle;
 use super::usage::Sizes;
 use crate::cluster::{Cluster, is_same_node};
 use crate::error::{CliError, Failures, check};
-use crate::outage::retry_for;
+use crate::outage::{every, retry_for, retry_while};
 use crate::output::{self, Output};
 use crate::progress::Progress;
 use crate::selector::{flatten, group_by};
@@ -202,24 +202,20 @@ pub(crate) fn await_end(
 fn verify(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
     let topics: BTreeSet<_> = moves.iter().map(|planned| planned.from.topic.clone()).collect();
     let topics = Vec::from_iter(topics);
-    let started = Instant::now();
-    loop {
+    let find_unapplied = || {
         let partitions = flatten(cluster.metadata(Some(&topics))?.topics);
-        let unapplied = moves.iter().find(|planned| {
+        Ok(moves.iter().find(|planned| {
             let state = partitions.get(&planned.key());
             state.is_some_and(|state| !is_applied(planned, &state.replica_nodes))
-        });
-        let Some(TopicPartition { topic, index }) = unapplied.map(Move::key) else {
-            return Ok(());
-        };
+        }))
+    };
 
-        if started.elapsed() > METADATA_LAG_MAX {
-            return Err(CliError::refused(format!(
-                "the move of {topic}-{index} was cancelled or replaced by another"
-            )));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let pauses = every(POLL_INTERVAL, METADATA_LAG_MAX);
+    let unapplied = retry_while(pauses, find_unapplied, |result| matches!(result, Ok(Some(_))))?;
+    let Some(TopicPartition { topic, index }) = unapplied.map(Move::key) else { return Ok(()) };
+    Err(CliError::refused(format!(
+        "the move of {topic}-{index} was cancelled or replaced by another"
+    )))
 }
 
 /// Whether `replicas` has all targets of the move, and none of the brokers that the move removes.

@@ -18,6 +18,7 @@ use crate::Common;
 use crate::config::{self, Resource};
 use crate::error::{CliError, Failures, check};
 use crate::offsets::{EARLIEST, LATEST, available_offsets, offsets};
+use crate::outage::retry_while;
 use crate::selector::{SELECTOR, Selector, group_by, indexes};
 use crate::start::Start;
 
@@ -124,8 +125,7 @@ impl Trim {
         let not_leader = ErrorCode::NotLeaderOrFollower.code();
         let mut codes: BTreeMap<_, _> = targets.keys().map(|index| (*index, not_leader)).collect();
 
-        for attempt in 0..ATTEMPTS {
-            std::thread::sleep(RETRY_PAUSE * attempt);
+        let attempt = || {
             let topic = self.partitions.resolve(cluster)?;
             let requests = topic.partitions.iter().filter_map(|partition| {
                 let partition_index = partition.partition_index;
@@ -146,12 +146,17 @@ impl Trim {
                 let results = response.topics.iter().flat_map(|topic| &topic.partitions);
                 codes.extend(results.map(|result| (result.partition_index, result.error_code)));
             }
-            if codes.values().all(|code| *code != not_leader) {
-                break;
-            }
-        }
+            Ok(codes.values().all(|code| *code != not_leader))
+        };
+        retry_until_complete(attempt)?;
         Ok(codes)
     }
+}
+
+/// Repeats an attempt, which returns whether all partitions have responded, up to [`ATTEMPTS`] times.
+fn retry_until_complete(attempt: impl FnMut() -> Result<bool, CliError>) -> Result<(), CliError> {
+    let pauses = (1..ATTEMPTS).map(|count| RETRY_PAUSE * count);
+    retry_while(pauses, attempt, |result| matches!(result, Ok(false))).map(drop)
 }
 
 /// Returns the offsets up to which records can be deleted.
@@ -164,13 +169,10 @@ fn high_watermarks(
 ) -> Result<BTreeMap<i32, i64>, CliError> {
     let name = topic.name.clone().unwrap_or_default();
     let mut ends = BTreeMap::new();
-    for attempt in 0..ATTEMPTS {
-        std::thread::sleep(RETRY_PAUSE * attempt);
+    retry_until_complete(|| {
         ends.extend(available_offsets(cluster, topic, &indexes(topic), LATEST)?.0);
-        if ends.len() == topic.partitions.len() {
-            break;
-        }
-    }
+        Ok(ends.len() == topic.partitions.len())
+    })?;
 
     for partition in &topic.partitions {
         let index = partition.partition_index;

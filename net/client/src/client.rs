@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
+use backon::{BlockingRetryable as _, ConstantBuilder};
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use millrace_net::messages::describe_quorum::{
@@ -101,14 +102,11 @@ impl Client {
         let refused = ErrorKind::Connect(io::ErrorKind::ConnectionRefused);
         let started = Instant::now();
 
-        loop {
-            match Self::connect_any(addresses, security, client_id, setup) {
-                Err(error) if error.kind == refused && started.elapsed() < STARTUP_TIMEOUT => {
-                    std::thread::sleep(STARTUP_RETRY_INTERVAL);
-                }
-                result => return result,
-            }
-        }
+        let connect = || Self::connect_any(addresses, security, client_id, setup);
+        connect
+            .retry(ConstantBuilder::new().with_delay(STARTUP_RETRY_INTERVAL).without_max_times())
+            .when(|error| error.kind == refused && started.elapsed() < STARTUP_TIMEOUT)
+            .call()
     }
 
     /// Completes the TLS handshake of a new connection, negotiates versions and authenticates.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead, BufReader, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use millrace_load::process::{
     ServerDir, ServerProcess, free_port, loopback, millrace_command, on_cpus,
 };
 use millrace_uring::sys;
+use prometheus_parse::{Scrape, Value};
 
 use crate::baseline::{Files, Kind, Loop};
 use crate::leash::Leash;
@@ -403,22 +404,19 @@ fn scrape(addr: SocketAddr) -> Result<BTreeMap<String, f64>> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
-
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    Ok(parse_metrics(&text))
+    sum_metrics(BufReader::new(stream))
 }
 
-/// Parses the Prometheus text format and sums the series of each name.
-pub fn parse_metrics(text: &str) -> BTreeMap<String, f64> {
-    let mut metrics = BTreeMap::new();
-    for line in text.lines().filter(|line| !line.starts_with('#')) {
-        let Some((series, value)) = line.rsplit_once(' ') else { continue };
-        let Ok(value) = value.parse::<f64>() else { continue };
-        let name = series.split('{').next().unwrap_or(series);
-        *metrics.entry(name.to_owned()).or_insert(0.0) += value;
+/// Sums the series of each name, except for the buckets of histograms.
+fn sum_metrics(response: impl BufRead) -> Result<BTreeMap<String, f64>> {
+    let mut sums = BTreeMap::new();
+    // The parser skips the lines of the response's head, because they are not samples.
+    for sample in Scrape::parse(response.lines())?.samples {
+        if let Value::Counter(value) | Value::Gauge(value) | Value::Untyped(value) = sample.value {
+            *sums.entry(sample.metric).or_default() += value;
+        }
     }
-    metrics
+    Ok(sums)
 }
 
 #[cfg(test)]
@@ -428,7 +426,7 @@ mod tests {
     #[test]
     fn metrics_of_all_shards_are_summed() {
         let text = "HTTP/1.1 200 OK\r\n\n# HELP a b\na{shard=\"0\"} 2\na{shard=\"1\"} 3\nb 1.5\n";
-        let metrics = parse_metrics(text);
+        let metrics = sum_metrics(text.as_bytes()).expect("a slice can be read");
         assert_eq!(metrics.get("a"), Some(&5.0));
         assert_eq!(metrics.get("b"), Some(&1.5));
     }

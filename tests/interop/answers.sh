@@ -15,10 +15,9 @@
 set -uo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/kafka/env.sh"
+. "$here/launcher.sh"
 export INTEROP_CACHE KAFKA_HOME
 "$here/kafka/install.sh"
-root=$(cd "$here/../.." && pwd)
-millrace=${MILLRACE:-$root/target/debug/millrace}
 mode=check
 names=()
 for argument in "$@"; do
@@ -30,19 +29,11 @@ done
 [ ${#names[@]} -gt 0 ] || names=(admin tools behaviours logins)
 
 work=$(mktemp -d)
-broker=
-stop() {
-    if [ -n "$broker" ]; then
-        kill "$broker" 2>/dev/null
-        wait "$broker" 2>/dev/null
-    fi
-    broker=
-}
-trap 'stop; rm -rf "$work"' EXIT
+trap 'stop_server; rm -rf "$work"' EXIT
 
 # start DATA: a fresh broker, Millrace or Apache Kafka, at $bootstrap; its log folder is $logs.
 start() {
-    local data=$1 port
+    local data=$1 port command
     port=$(python3 "$here/python/ports.py")
     bootstrap=127.0.0.1:$port
     local settings=(log.cleaner.backoff.ms=200)
@@ -66,8 +57,8 @@ start() {
             share.coordinator.state.topic.min.isr=1 "advertised.listeners=$protocol://$bootstrap")
         local flags=()
         for setting in "${settings[@]}"; do flags+=(--set "$setting"); done
-        "$millrace" serve --listen "$protocol://$bootstrap" --admin "127.0.0.1:$(python3 "$here/python/ports.py")" \
-            --data-dir "$logs" "${flags[@]}" >"$data.log" 2>&1 &
+        command=(serve --listen "$protocol://$bootstrap" --admin "127.0.0.1:$(python3 "$here/python/ports.py")"
+            --data-dir "$logs" "${flags[@]}")
     else
         logs=$data/logs
         if [ "$protocol" != PLAINTEXT ]; then
@@ -78,14 +69,9 @@ start() {
             # Without it Kafka reads no keys.
             export JAVA_TOOL_OPTIONS="-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file:$work/keys.json"
         fi
-        "$here/kafka/start.sh" "$port" "$data" "${settings[@]}" >"$data.log" 2>&1 &
+        command=("$here/kafka/start.sh" "$port" "$data" "${settings[@]}")
     fi
-    broker=$!
-    for _ in $(seq 300); do
-        (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null && return 0
-        kill -0 "$broker" 2>/dev/null || break
-        sleep 0.1
-    done
+    start_server listens "$bootstrap" "${command[@]}" >"$data.log" 2>&1 && return
     echo "the broker did not start:"
     cat "$data.log"
     exit 1
@@ -130,7 +116,7 @@ for name in "${names[@]}"; do
     recorded=$here/kafka/answers/$name
     start "$work/$name"
     play "$name" >"$work/$name.txt" 2>"$work/$name.err"
-    stop
+    stop_server
     if [ -n "${ANSWERS:-}" ]; then
         mkdir -p "$ANSWERS"
         cp "$work/$name.txt" "$work/$name.err" "$work/$name.log" "$ANSWERS/"

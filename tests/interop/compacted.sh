@@ -10,7 +10,7 @@
 # read what Millrace left, with all their checks.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-binary=${MILLRACE:-$here/../../target/debug/millrace}
+. "$here/launcher.sh"
 work=$(mktemp -d)
 declare -A process
 cleanup() {
@@ -30,33 +30,20 @@ read -r kafka_port millrace_port <<<"$(python3 "$here/python/ports.py" 2)"
 kafka=127.0.0.1:$kafka_port
 millrace=127.0.0.1:$millrace_port
 data=$work/millrace-data
-start_kafka() {
-    "$here/kafka/start.sh" "$kafka_port" "$work/kafka-data" log.cleaner.backoff.ms=200 >"$work/kafka.log" 2>&1 &
-    process[kafka]=$!
-}
 start_millrace() {
-    "$binary" serve --listen "$millrace" --data-dir "$data" --set log.cleaner.backoff.ms=200 \
-        --set millrace.admin.listener= >>"$work/millrace.log" 2>&1 &
-    process[millrace]=$!
+    start_server responds "$millrace" serve --listen "$millrace" --data-dir "$data" --set log.cleaner.backoff.ms=200 \
+        --set millrace.admin.listener= >>"$work/millrace.log" 2>&1 || fail "Millrace did not start"
+    process[millrace]=$server
 }
 kill_millrace() {
     kill -9 "${process[millrace]}"
     # Its folder is its own until it is gone.
     wait "${process[millrace]}" || true
 }
-answers() { # answers NAME: waits until the broker does
-    local try
-    for try in $(seq 120); do
-        kcat -b "${!1}" -L >/dev/null 2>&1 && return
-        kill -0 "${process[$1]}" || break
-        sleep 0.5
-    done
-    fail "no answer from $1 at ${!1}"
-}
-start_kafka
+start_server responds "$kafka" "$here/kafka/start.sh" "$kafka_port" "$work/kafka-data" log.cleaner.backoff.ms=200 \
+    >"$work/kafka.log" 2>&1 || fail "Kafka did not start"
+process[kafka]=$server
 start_millrace
-answers millrace
-answers kafka
 
 topic=compacted
 # 3,000 records of 50 keys; every eleventh is a tombstone. Empty values are null (-Z).
@@ -82,7 +69,6 @@ write "$millrace" || fail "writing to Millrace"
 kill_millrace
 start_millrace
 wait $writing || fail "writing to Kafka"
-answers millrace
 
 left() { timeout 60 kcat -q -b "$1" -t "$topic" -p 0 -C -o beginning -e -Z -f '%o\t%k\t%s\n'; }
 awk -F'\t' '{ last[$1] = (NR - 1) "\t" $1 "\t" ($2 == "" ? "NULL" : $2) }
@@ -127,7 +113,6 @@ grep -q "\"group\":\"compacted-$topic\"" "$work/offsets" || fail "the offsets de
 echo "compacted: Kafka's dump tool reads $records records, the indexes and the committed offsets"
 
 start_millrace
-answers millrace
 left "$millrace" >"$work/millrace"
 cmp "$work/wanted" "$work/millrace" || fail "after a kill the records differ"
 

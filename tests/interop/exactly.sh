@@ -12,18 +12,17 @@
 set -uo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/kafka/env.sh"
-millrace=${MILLRACE:-$here/../../target/debug/millrace}
+. "$here/launcher.sh"
 records=${RECORDS:-20000}
 kills=${KILLS:-2}
 clients=("$@")
 [ $# -gt 0 ] || clients=(java confluent kafkapython aiokafka franz)
 work=$(mktemp -d)
-server=
 cleanup() {
     touch "$work/over"
     # Only what was started here: the loops end with the file, their clients with them.
     for pid in "$work"/*.pid; do [ -e "$pid" ] && kill -9 "$(cat "$pid")" 2>/dev/null; done
-    [ -z "$server" ] || { kill "$server" 2>/dev/null; wait "$server" 2>/dev/null; }
+    stop_server
     wait
     rm -rf "$work"
 }
@@ -36,17 +35,10 @@ fail() {
 
 port=$(python3 "$here/python/ports.py")
 broker=127.0.0.1:$port
+lists_topics() { "$MILLRACE" topic list --bootstrap "$1"; }
 up() {
-    # shellcheck disable=SC2086
-    "$millrace" serve --listen "$broker" --set millrace.admin.listener= --shards 2 \
-        --data-dir "$work/data" ${MILLRACE_ARGS:-} >>"$work/server.log" 2>&1 &
-    server=$!
-    for _ in $(seq 300); do
-        "$millrace" topic list --bootstrap "$broker" >/dev/null 2>&1 && return
-        kill -0 "$server" 2>/dev/null || fail "the broker ended"
-        sleep 0.1
-    done
-    fail "the broker does not answer"
+    start_server lists_topics "$broker" serve --listen "$broker" --set millrace.admin.listener= --shards 2 \
+        --data-dir "$work/data" >>"$work/server.log" 2>&1 || fail "the broker did not start"
 }
 
 copy() { # copy CLIENT: one process, until it ends
@@ -93,10 +85,10 @@ inherit() { # others of the same ids copy what there is; whoever stands still me
 
 javac -nowarn -cp "$KAFKA_HOME/libs/*" -d "$work" "$here/java/Exactly.java" || fail "javac"
 up
-"$millrace" topic create in --partitions 1 --bootstrap "$broker" >/dev/null || fail "no topic"
+"$MILLRACE" topic create in --partitions 1 --bootstrap "$broker" >/dev/null || fail "no topic"
 seq "$records" >"$work/numbers"
 for client in "${clients[@]}"; do
-    "$millrace" topic create "out-$client" --partitions 1 --bootstrap "$broker" >/dev/null || fail "no topic"
+    "$MILLRACE" topic create "out-$client" --partitions 1 --bootstrap "$broker" >/dev/null || fail "no topic"
 done
 for client in "${clients[@]}"; do
     keep_copying "$client" 2>>"$work/$client.log" &
@@ -107,7 +99,7 @@ split -n "l/$parts" "$work/numbers" "$work/part-"
 count=0
 for part in "$work"/part-*; do
     [ "$count" -ne $((kills * 2)) ] || signal_all STOP
-    "$millrace" produce in --bootstrap "$broker" <"$part" >/dev/null 2>&1 || fail "produce"
+    "$MILLRACE" produce in --bootstrap "$broker" <"$part" >/dev/null 2>&1 || fail "produce"
     [ "$count" -ne $((kills * 2)) ] || { inherit; signal_all CONT; }
     # Soon enough that they are at it, and time to come back behind it.
     sleep 0.3
@@ -115,8 +107,7 @@ for part in "$work"/part-*; do
     if [ "$count" -gt $((kills * 2)) ]; then
         continue
     elif [ $((count % 2)) -eq 0 ]; then
-        kill -9 "$server"
-        wait "$server" 2>/dev/null
+        stop_server KILL
         up
     else
         signal_all KILL

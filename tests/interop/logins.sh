@@ -5,19 +5,10 @@
 # Starts a broker of its own on free loopback ports; the last line says what was seen.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-root=$(cd "$here/../.." && pwd)
 . "$here/kafka/env.sh"
-MILLRACE=${MILLRACE:-$root/target/debug/millrace}
+. "$here/launcher.sh"
 work=$(mktemp -d)
-broker=
-stop() {
-    if [ -n "$broker" ]; then
-        kill "$broker" 2>/dev/null || true
-        wait "$broker" 2>/dev/null || true
-    fi
-    broker=
-}
-trap 'stop; rm -rf "$work"' EXIT
+trap 'stop_server; rm -rf "$work"' EXIT
 fail() { echo "$*"; tail -20 "$work/broker.log"; exit 1; }
 free_port() { python3 "$here/python/ports.py"; }
 tool() { local name=$1; shift; "$here/kafka/tool.sh" "$name" --bootstrap-server "$at" "$@"; }
@@ -45,14 +36,7 @@ authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:admin
 connections.max.reauth.ms=3000
 END
-# shellcheck disable=SC2086
-"$MILLRACE" serve --config "$work/server.properties" ${MILLRACE_ARGS:-} >"$work/broker.log" 2>&1 &
-broker=$!
-for _ in $(seq 150); do
-    (exec 3<>"/dev/tcp/${at/://}") 2>/dev/null && break
-    kill -0 "$broker" 2>/dev/null || fail "the broker did not start"
-    sleep 0.1
-done
+start_server listens "$at" serve --config "$work/server.properties" >"$work/broker.log" 2>&1 || fail "the broker did not start"
 
 echo "Kafka's tools make a topic, a user and her rights"
 client admin PLAIN admin 'admin, \\"quoted\\"'

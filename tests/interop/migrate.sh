@@ -13,17 +13,12 @@
 set -uo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/kafka/env.sh"
-millrace=${MILLRACE:-$here/../../target/debug/millrace}
+. "$here/launcher.sh"
 yardstick=$KAFKA_VERSION
 yardstick_home=$KAFKA_HOME
 work=$(mktemp -d)
-server=
 steps=0
-cleanup() {
-    [ -z "$server" ] || { kill "$server" 2>/dev/null; wait "$server" 2>/dev/null; }
-    rm -rf "$work"
-}
-trap cleanup EXIT
+trap 'stop_server; rm -rf "$work"' EXIT
 
 fail() {
     echo "migrate: Kafka $KAFKA_VERSION: FAILED: $*" >&2
@@ -37,32 +32,18 @@ same() { # same WHAT FILE FILE
 port=$(python3 "$here/python/ports.py")
 broker=127.0.0.1:$port
 
-up() { # up COMMAND...: starts a server and waits until it answers
-    "$@" >"$work/server.log" 2>&1 &
-    server=$!
-    for _ in $(seq 120); do
-        kcat -b "$broker" -L >/dev/null 2>&1 && return
-        kill -0 "$server" 2>/dev/null || fail "the server ended: $*"
-        sleep 0.5
-    done
-    fail "the server does not answer: $*"
-}
-down() {
-    kill "$server"
-    wait "$server"
-    server=
-}
+up() { start_server responds "$broker" "$@" >"$work/server.log" 2>&1 || fail "the server did not start: $*"; }
 kafka_up() { # kafka_up NODE
     up "$here/kafka/start.sh" "$port" "$1" "log.dirs=$1/one,$1/two" "metadata.log.dir=$1/metadata"
 }
 kafka_down() { # Kafka says nothing that an operator would have to look into
-    down
+    stop_server
     steps=$((steps + 1))
     grep -E " (ERROR|FATAL) |unclean election|UncleanShutdown|caused truncation" "$work/server.log" >&2 &&
         fail "Kafka's log has errors"
 }
 millrace_up() { # Kafka's own server.properties is all that Millrace gets
-    up "$millrace" serve --config "$1/server.properties" --set millrace.admin.listener= \
+    up serve --config "$1/server.properties" --set millrace.admin.listener= \
         --set metadata.log.max.record.bytes.between.snapshots=2000
 }
 node() {
@@ -82,7 +63,7 @@ moves_and_returns() {
     same "Millrace does not have what Kafka had" "$work/kafka" "$work/millrace"
     node change
     node state >"$work/millrace"
-    down
+    stop_server
     ls "$at"/metadata/__cluster_metadata-0 | grep -v '^0*-' | grep -q 'checkpoint$' ||
         fail "Millrace wrote no metadata snapshot"
     kafka_up "$at"
@@ -90,8 +71,8 @@ moves_and_returns() {
     same "Kafka does not have what Millrace had" "$work/millrace" "$work/kafka"
     node transact
     kafka_down
-    MILLRACE_BOOTSTRAP=$broker python3 "$here/python/survival.py" --single "$millrace" \
-        "$millrace" serve --config "$at/server.properties" --set millrace.admin.listener= 2>"$work/server.log" ||
+    MILLRACE_BOOTSTRAP=$broker python3 "$here/python/survival.py" --single "$MILLRACE" \
+        "$MILLRACE" serve --config "$at/server.properties" --set millrace.admin.listener= 2>"$work/server.log" ||
         fail "the moved node does not survive a kill"
 }
 
@@ -102,7 +83,7 @@ begins_as_formatted() {
     millrace_up "$at"
     seq 1000 | kcat -b "$broker" -t begun -P || fail "nothing can be produced"
     node state >"$work/millrace"
-    down
+    stop_server
     steps=$((steps + 1))
     grep -q "^feature metadata.version 29" "$work/millrace" || fail "the release that was asked for is not there"
     grep -q "^user alice" "$work/millrace" || fail "the user that was asked for is not there"

@@ -9,7 +9,7 @@
 set -uo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/kafka/env.sh"
-millrace=${MILLRACE:-$here/../../target/debug/millrace}
+. "$here/launcher.sh"
 work=$(mktemp -d)
 declare -A process
 cleanup() {
@@ -29,17 +29,13 @@ tool() { timeout 120 "$here/kafka/tool.sh" "$@"; }
 read -r kafka_port millrace_port <<<"$(python3 "$here/python/ports.py" 2)"
 kafka=127.0.0.1:$kafka_port
 target=127.0.0.1:$millrace_port
-"$here/kafka/start.sh" "$kafka_port" "$work/kafka" >"$work/kafka.log" 2>&1 &
-process[kafka]=$!
-"$millrace" serve --listen "$target" --data-dir "$work/millrace" --set millrace.admin.listener= \
-    --set offsets.topic.num.partitions=4 --set group.initial.rebalance.delay.ms=0 >"$work/millrace.log" 2>&1 &
-process[millrace]=$!
-for broker in "$target" "$kafka"; do
-    for _ in $(seq 120); do
-        kcat -b "$broker" -L >/dev/null 2>&1 && break
-        sleep 0.5
-    done
-done
+start_server responds "$kafka" "$here/kafka/start.sh" "$kafka_port" "$work/kafka" >"$work/kafka.log" 2>&1 ||
+    fail "Kafka did not start"
+process[kafka]=$server
+start_server responds "$target" serve --listen "$target" --data-dir "$work/millrace" --set millrace.admin.listener= \
+    --set offsets.topic.num.partitions=4 --set group.initial.rebalance.delay.ms=0 >"$work/millrace.log" 2>&1 ||
+    fail "Millrace did not start"
+process[millrace]=$server
 
 # write BROKER TOPIC FIRST LAST: keyed records, in the codec of their number
 write() { seq "$3" "$4" | awk '{ print $1 % 97 ":value " $1 }' | kcat -b "$1" -t "$2" -P -K: -z "${5:-none}"; }

@@ -56,8 +56,7 @@ FORMAT_ARGS=
 inside | properties 11 broker INSIDE
 java_node 11
 inside | properties 12 broker INSIDE
-# shellcheck disable=SC2086
-"$MILLRACE" serve --config "$WORK/12/server.properties" --admin= ${MILLRACE_ARGS:-} >"$WORK/12/log" 2>&1 &
+serve --config "$WORK/12/server.properties" --admin= >"$WORK/12/log" 2>&1 &
 pids[12]=$!
 
 cat >"$WORK/client" <<PROPS

@@ -18,9 +18,10 @@ set -uo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 . "$here/kafka/env.sh"
+. "$here/launcher.sh"
 export INTEROP_CACHE KAFKA_HOME
 export NODE_MODULES="$INTEROP_CACHE/node/node_modules"
-export MILLRACE=${MILLRACE:-$root/target/debug/millrace}
+export MILLRACE
 
 bootstrap=
 groups=
@@ -38,15 +39,7 @@ done
     logdirs telemetry monitoring ${groups:+members queues connect streams})
 
 work=$(mktemp -d)
-broker=
-stop() {
-    if [ -n "$broker" ]; then
-        kill "$broker" 2>/dev/null
-        wait "$broker" 2>/dev/null
-    fi
-    rm -rf "$work"
-}
-trap stop EXIT
+trap 'stop_server; rm -rf "$work"' EXIT
 
 free_port() { python3 "$here/python/ports.py"; }
 
@@ -54,18 +47,10 @@ if [ ! -x "$MILLRACE" ]; then
     (cd "$root" && cargo build --locked --bin millrace) || exit 1
 fi
 if [ -z "$bootstrap" ]; then
-    port=$(free_port)
-    bootstrap=127.0.0.1:$port
+    bootstrap=127.0.0.1:$(free_port)
     export LOG_DIRS=$work/data
-    # shellcheck disable=SC2086
-    "$MILLRACE" serve --listen "$bootstrap" --admin "127.0.0.1:$(free_port)" --data-dir "$LOG_DIRS" \
-        ${MILLRACE_ARGS:-} >"$work/broker.log" 2>&1 &
-    broker=$!
-    for _ in $(seq 150); do
-        (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null && break
-        kill -0 "$broker" 2>/dev/null || { echo "the broker did not start:"; cat "$work/broker.log"; exit 1; }
-        sleep 0.1
-    done
+    start_server listens "$bootstrap" serve --listen "$bootstrap" --admin "127.0.0.1:$(free_port)" --data-dir "$LOG_DIRS" \
+        >"$work/broker.log" 2>&1 || { echo "the broker did not start:"; cat "$work/broker.log"; exit 1; }
 fi
 
 run_client() {
@@ -105,7 +90,7 @@ for client in "${clients[@]}"; do
     fi
     table+=$'\n'$(printf '%-12s %-7s %8s  %s' "$client" "$result" "$((SECONDS - start))" \
         "$(grep -v '^\s*$' "$work/$client.out" | tail -1 | cut -c1-90)")
-    if [ -n "$broker" ] && ! kill -0 "$broker" 2>/dev/null; then
+    if [ -n "$server" ] && ! kill -0 "$server" 2>/dev/null; then
         echo "the broker died:"
         tail -40 "$work/broker.log"
         failed=$((failed + 1))

@@ -6,19 +6,10 @@
 # line says what was read back.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-root=$(cd "$here/../.." && pwd)
 . "$here/kafka/env.sh"
-MILLRACE=${MILLRACE:-$root/target/debug/millrace}
+. "$here/launcher.sh"
 work=$(mktemp -d)
-broker=
-stop() {
-    if [ -n "$broker" ]; then
-        kill "$broker" 2>/dev/null || true
-        wait "$broker" 2>/dev/null || true
-    fi
-    broker=
-}
-trap 'stop; rm -rf "$work"' EXIT
+trap 'stop_server; rm -rf "$work"' EXIT
 fail() { echo "$*"; tail -20 "$work/broker.log"; exit 1; }
 free_port() { python3 "$here/python/ports.py"; }
 
@@ -30,22 +21,14 @@ keytool -importkeystore -srckeystore "$certs/broker.p12" -srcstorepass changeit 
 
 # start SETTINGS...: a broker with these beside the usual ones, at $tls; $plain is its other listener.
 start() {
-    stop
+    stop_server
     tls=127.0.0.1:$(free_port)
     plain=127.0.0.1:$(free_port)
     {
         printf '%s\n' "listeners=SAFE://$tls,OPEN://$plain" "listener.security.protocol.map=SAFE:SSL,OPEN:PLAINTEXT" \
             "log.dirs=$work/data" "node.id=1" "millrace.admin.listener=127.0.0.1:$(free_port)" "$@"
     } >"$work/server.properties"
-    # shellcheck disable=SC2086
-    "$MILLRACE" serve --config "$work/server.properties" ${MILLRACE_ARGS:-} >"$work/broker.log" 2>&1 &
-    broker=$!
-    for _ in $(seq 150); do
-        (exec 3<>"/dev/tcp/${tls/://}") 2>/dev/null && return
-        kill -0 "$broker" 2>/dev/null || fail "the broker did not start"
-        sleep 0.1
-    done
-    fail "the broker does not listen"
+    start_server listens "$tls" serve --config "$work/server.properties" >"$work/broker.log" 2>&1 || fail "the broker did not start"
 }
 
 # client NAME SETTINGS...: a client's properties.
@@ -93,5 +76,5 @@ grep -q "TLS connection failed" "$work/broker.log" || fail "nothing was said of 
 "$INTEROP_CACHE/python/bin/python" "$here/python/tls.py" "$tls" "$certs/ca.pem" "$certs/client.pem"
 "$INTEROP_CACHE/go/tls" "$tls" "$certs/ca.pem" "$certs/client.pem"
 grep -q changeit "$work/broker.log" && fail "a password is in the log"
-stop
+stop_server
 echo "all was read back"

@@ -12,17 +12,12 @@
 set -uo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$here/kafka/env.sh"
+. "$here/launcher.sh"
 export KAFKA_HOME INTEROP_CACHE
-millrace=${MILLRACE:-$here/../../target/debug/millrace}
 python=$INTEROP_CACHE/python/bin/python
 work=$(mktemp -d)
-server=
 steps=0
-cleanup() {
-    [ -z "$server" ] || { kill "$server" 2>/dev/null; wait "$server" 2>/dev/null; }
-    rm -rf "$work"
-}
-trap cleanup EXIT
+trap 'stop_server; rm -rf "$work"' EXIT
 
 fail() {
     echo "transactions: FAILED: $*" >&2
@@ -47,26 +42,12 @@ broker=127.0.0.1:$port
 interval=transaction.abort.timed.out.transaction.cleanup.interval.ms
 never=$interval=600000
 
-up() { # up COMMAND...: starts a server and waits until it answers
-    "$@" >>"$work/server.log" 2>&1 &
-    server=$!
-    for _ in $(seq 120); do
-        kcat -b "$broker" -L >/dev/null 2>&1 && return
-        kill -0 "$server" 2>/dev/null || fail "the server ended: $*"
-        sleep 0.5
-    done
-    fail "the server does not answer: $*"
-}
-down() { # down [SIGNAL]
-    kill "-${1:-TERM}" "$server"
-    wait "$server"
-    server=
-}
+up() { start_server responds "$broker" "$@" >>"$work/server.log" 2>&1 || fail "the server did not start: $*"; }
 kafka_up() {
     up "$here/kafka/start.sh" "$port" "$work/node" log.segment.bytes=1048576 "$never"
 }
 millrace_up() { # millrace_up INTERVAL
-    up "$millrace" serve --config "$work/node/server.properties" --set millrace.admin.listener= --set "$1"
+    up serve --config "$work/node/server.properties" --set millrace.admin.listener= --set "$1"
 }
 read_all() { # read_all NAME: what consumers of either isolation level are given, and the group's offset
     transactions read "$broker" ledger read_committed >"$work/$1.committed"
@@ -90,7 +71,7 @@ tool kafka-topics --bootstrap-server "$broker" --create --topic ledger --partiti
 transactions write "$broker" ledger 14 25000
 read_all kafka
 group_offset >"$work/kafka.group"
-down
+stop_server
 [ "$(find "$work/node/logs/ledger-0" -name '*.txnindex' -size +0 | wc -l)" -gt 2 ] ||
     fail "the aborted transactions lie in fewer than three segments"
 grep -q open "$work/kafka.committed" && fail "Kafka shows what is open"
@@ -101,7 +82,7 @@ same "committed records in Millrace" "$work/kafka.committed" "$work/taken.commit
 same "all records in Millrace" "$work/kafka.uncommitted" "$work/taken.uncommitted"
 group_offset >"$work/taken.group"
 same "offsets committed in transactions" "$work/kafka.group" "$work/taken.group"
-down
+stop_server
 
 millrace_up "$interval=500"
 for _ in $(seq 100); do
@@ -113,12 +94,12 @@ grep -q "last-14" "$work/now" || fail "the open transaction still holds readers 
 read_all millrace
 grep -q open "$work/millrace.committed" && fail "an aborted record is shown"
 [ "$(grep -c "behind-14" "$work/millrace.committed")" = 1 ] || fail "a committed record is missing"
-down KILL
+stop_server KILL
 millrace_up "$never"
 read_all killed
 same "committed records after a kill" "$work/millrace.committed" "$work/killed.committed"
 same "all records after a kill" "$work/millrace.uncommitted" "$work/killed.uncommitted"
-down
+stop_server
 
 kafka_up
 read_all back
@@ -129,7 +110,7 @@ same "the group's offset back in Kafka" "$work/kafka.group" "$work/back.group"
 # The ids go on, that of the aborted transaction too.
 transactions write "$broker" ledger 2 60000
 transactions read "$broker" ledger read_committed | grep -q "plain-1 " || fail "new transactions do not end"
-down
+stop_server
 
 # What the coordinators kept is gone, and one transaction was open: it hangs, and Kafka's tool finds and ends it.
 rm -rf "$work"/node/logs/__transaction_state-*
@@ -144,5 +125,5 @@ tool kafka-transactions --bootstrap-server "$broker" abort --topic ledger --part
     fail "the hanging transaction cannot be aborted"
 [ -z "$(hanging)" ] || fail "an aborted transaction still hangs"
 steps=$((steps + 1))
-down
+stop_server
 echo "transactions: $steps comparisons equal"

@@ -13,6 +13,7 @@
 # for the nodes; the tools stay the yardstick's.
 cluster_scripts=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$cluster_scripts/../kafka/env.sh"
+. "$cluster_scripts/../launcher.sh"
 CLUSTER_ID=${CLUSTER_ID:-bWlsbHJhY2UtY2x1c3Rlcg}
 declare -A pids
 nodes_home=$KAFKA_HOME${NODES_VERSION:+-$NODES_VERSION}
@@ -91,9 +92,7 @@ millrace_broker() {
 }
 
 millrace_node() {
-    # shellcheck disable=SC2086
-    "$MILLRACE" serve --config "$WORK/$1/server.properties" --admin= ${MILLRACE_ARGS:-} \
-        >>"$WORK/$1/log" 2>&1 &
+    serve --config "$WORK/$1/server.properties" --admin= >>"$WORK/$1/log" 2>&1 &
     pids[$1]=$!
 }
 

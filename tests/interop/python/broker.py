@@ -3,6 +3,8 @@
 `BROKER=kafka` in the environment takes Apache Kafka instead of Millrace, to try a script against
 the original. `MILLRACE` names the binary (default: target/debug/millrace), `MILLRACE_ARGS` has further
 arguments of `serve`, for example `--io-backend=epoll`.
+
+Importing this module removes the shell's settings from the environment, as `launcher.sh` does.
 """
 
 import os
@@ -24,6 +26,20 @@ INTEROP = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 CACHE = os.environ.get("INTEROP_CACHE") or os.path.join(INTEROP, "../../target/interop-cache")
 # The longest that a broker may take to answer, s: Kafka's JVM on a busy machine.
 START_SECONDS = 90
+MILLRACE = os.environ.get("MILLRACE") or f"{INTEROP}/../../target/debug/millrace"
+# These variables configure the tests, and no broker.
+TEST_VARIABLES = {"KAFKA_HEAP", "KAFKA_HOME", "KAFKA_NEXT", "KAFKA_TOOL_HEAP", "KAFKA_VERSION", "MILLRACE_ARGS",
+                  "MILLRACE_ARM64", "MILLRACE_CONTROLLERS"}
+
+for variable in os.environ.keys() - TEST_VARIABLES:
+    if variable.startswith(("KAFKA_", "MILLRACE_")) or variable == "CLUSTER_ID":
+        del os.environ[variable]
+
+
+def millrace_command(arguments: list[str], settings: list[str], *more: str, program: str = MILLRACE) -> list[str]:
+    """Returns the command line of a broker. Each of the settings is NAME=VALUE."""
+    flags = [f"--set={setting}" for setting in settings]
+    return [program, *arguments, *flags, *more, *os.environ.get("MILLRACE_ARGS", "").split()]
 
 
 def kafka_libs():
@@ -111,10 +127,8 @@ class Broker:
     def command(self):
         if os.environ.get("BROKER") == "kafka":
             return [f"{INTEROP}/kafka/start.sh", str(self.port), self.data, *self.settings]
-        binary = os.environ.get("MILLRACE") or f"{INTEROP}/../../target/debug/millrace"
-        sets = [part for pair in self.settings for part in ("--set", pair)]
-        return [binary, "serve", "--listen", self.listen, "--data-dir", self.data,
-                "--set", "millrace.admin.listener=", *sets, *os.environ.get("MILLRACE_ARGS", "").split()]
+        arguments = ["serve", "--listen", self.listen, "--data-dir", self.data]
+        return millrace_command(arguments, ["millrace.admin.listener=", *self.settings])
 
     def start(self):
         self.process = Process("broker", self.command(), self.folder)

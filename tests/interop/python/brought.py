@@ -16,7 +16,7 @@ import sys
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from broker import INTEROP, Process, Steps, run, wait
+from broker import INTEROP, Process, Steps, millrace_command, run, wait
 from ports import free_port
 
 MILLRACE = os.path.abspath(os.environ.get("MILLRACE") or f"{INTEROP}/../../target/debug/millrace")
@@ -64,8 +64,8 @@ class Node:
         """False if it has refused to."""
         with open(f"{self.name}.properties", "w") as file:
             print(*lines, sep="\n", file=file)
-        command = [MILLRACE, "serve", "--config", file.name, "--data-dir", self.name, "--admin=", *more]
-        it = self.process = Process(self.name, command + os.environ.get("MILLRACE_ARGS", "").split(), ".")
+        arguments = ["serve", "--config", file.name, "--data-dir", self.name, "--admin=", *more]
+        it = self.process = Process(self.name, millrace_command(arguments, [], program=MILLRACE), ".")
         wait(checks, "a start", lambda: "listening on" in it.errors(99) or not it.is_up())
         return it.is_up()
 

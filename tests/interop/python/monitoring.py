@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from broker import CACHE, INTEROP, Process, run
+from broker import CACHE, INTEROP, run
 from confluent_kafka import TopicPartition
 from nodes import MILLRACE, Cluster, Node, numbers, play
 from ports import free_port
@@ -51,9 +51,7 @@ def certificates(it: Cluster, days: int) -> dict[str, str]:
 
 def serve(node: Node) -> None:
     """Starts a node whose settings name its listeners."""
-    command = [MILLRACE, "serve", "--admin", f"127.0.0.1:{node.admin_port}", "--data-dir", node.data]
-    command += [f"--set={name}={value}" for name, value in node.settings.items()]
-    node.process = Process("node", command, node.folder, env={"CLUSTER_ID": "5L6g3nShT-eMCtK--X86sw"})
+    node.run("serve", "--data-dir", node.data, CLUSTER_ID="5L6g3nShT-eMCtK--X86sw")
 
 
 def rules_pass_their_tests(it: Cluster) -> None:

@@ -15,10 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker import INTEROP, Process, Steps, wait
+from broker import MILLRACE, Process, Steps, millrace_command, wait
 from ports import free_port
 
-MILLRACE = os.environ.get("MILLRACE") or f"{INTEROP}/../../target/debug/millrace"
 SETTINGS = {
     "broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500, "replica.lag.time.max.ms": 2000,
     "group.initial.rebalance.delay.ms": 0, "offsets.topic.num.partitions": 3, "log.cleaner.backoff.ms": 100,
@@ -53,10 +52,14 @@ class Node:
     def launch(self, *joins):
         """Starts it, to join these nodes if any."""
         command = ["cluster", "join", ",".join(it.address for it in joins)] if joins else ["serve"]
-        command += ["--listen", self.listen or self.address, "--admin", f"127.0.0.1:{self.admin_port}", "--data-dir", self.data]
-        command += [f"--set={name}={value}" for name, value in self.settings.items()]
-        command += self.arguments + os.environ.get("MILLRACE_ARGS", "").split()
-        self.process = Process(f"node-{self.port}", [*self.wrapper, self.program, *command], self.folder)
+        return self.run(*command, "--listen", self.listen or self.address, "--data-dir", self.data)
+
+    def run(self, *arguments: str, defaults: dict[str, str] | None = None, **variables: str):
+        """Starts it with only these arguments, its admin port and its settings, which override the defaults."""
+        settings = [f"{name}={value}" for name, value in ((defaults or {}) | self.settings).items()]
+        admin = ["--admin", f"127.0.0.1:{self.admin_port}"]
+        command = millrace_command([*arguments, *admin], settings, *self.arguments, program=self.program)
+        self.process = Process(f"node-{self.port}", [*self.wrapper, *command], self.folder, env=os.environ | variables)
         return self
 
     def get(self, path):

@@ -7,8 +7,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from broker import Process, run
-from nodes import MILLRACE, Cluster, Node, numbers, play
+from broker import run
+from nodes import Cluster, Node, numbers, play
 from ports import free_port
 from tiered import SETTINGS, await_upload, command, ends, fails, tier
 
@@ -38,10 +38,8 @@ def give_roles(nodes: list[Node], roles: list[str]) -> None:
 
 def launch(nodes: list[Node], cluster_id: str) -> None:
     for node in nodes:
-        settings = {"listeners": f"PLAINTEXT://{node.address}", "log.dirs": node.data} | node.settings
-        line = ["env", f"CLUSTER_ID={cluster_id}", MILLRACE, "serve", f"--admin=127.0.0.1:{node.admin_port}"]
-        line += [f"--set={name}={value}" for name, value in settings.items()]
-        node.process = Process(f"node-{node.port}", line, node.folder)
+        defaults = {"listeners": f"PLAINTEXT://{node.address}", "log.dirs": node.data}
+        node.run("serve", defaults=defaults, CLUSTER_ID=cluster_id)
 
 
 def fill(cluster: Cluster, brokers: list[Node], cluster_id: str = OLD_ID) -> None:

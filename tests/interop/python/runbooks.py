@@ -17,7 +17,7 @@ from pathlib import Path
 from string import Template
 
 import survival
-from broker import INTEROP, Process, run
+from broker import INTEROP, run
 from nodes import MILLRACE, Cluster, Node, numbers, play
 from ports import free_port
 
@@ -229,9 +229,7 @@ def change_to_tls_between_the_nodes(it, book):
             node.settings |= book.settings(
                 index, PLAIN_ADDRESS=node.address, TLS_ADDRESS=tls[node], TLS_NODES=",".join(tls.values()), CERTS=certs
             )
-            command = [MILLRACE, "--admin", f"127.0.0.1:{node.admin_port}", "--data-dir", node.data]
-            command += [f"--set={name}={value}" for name, value in node.settings.items()]
-            node.process = Process(f"node-{node.port}", command, it.folder)
+            node.run("--data-dir", node.data)
             restart.run(0, node)
     addresses = ",".join(tls.values())
     book.client = {"bootstrap_servers": addresses, "security_protocol": "SSL", "ssl_ca_location": f"{certs}/ca.pem"}

@@ -6,7 +6,7 @@
 #   TEST    a program that `cargo test --no-run` has named; the broker of that build goes with it
 #   BROKER  a static broker for an ARM64 guest; TEST is then a shell script, and KERNEL also contains busybox-static
 # Needs qemu-system-x86, busybox-static, cpio and kmod. The processor is emulated, so times mean nothing.
-# The test runs in a cgroup v2, with the variables CI and KAFKA_MILLRACE_*. On x86-64, /tmp is on ext4, which needs
+# The test runs in a cgroup v2, with the variables CI and TEST_IO_BACKEND. On x86-64, /tmp is on ext4, which needs
 # e2fsprogs, and the test can create the volumes of tests/broker/support.
 set -euo pipefail
 arm64_broker=
@@ -63,7 +63,7 @@ mount -t cgroup2 cgroup /sys/fs/cgroup && cd /sys/fs/cgroup && echo +cpu +io +me
     mkdir test && echo 0 >test/cgroup.procs && cd / || exit
 ip link set lo up
 ulimit -n 65536
-export PATH=/tools:/bin $(for name in ${CI+CI} ${!KAFKA_MILLRACE_*}; do printf '%s ' "$name=${!name@Q}"; done)
+export PATH=/tools:/bin $(for name in ${CI+CI} ${TEST_IO_BACKEND+TEST_IO_BACKEND}; do printf '%s ' "$name=${!name@Q}"; done)
 uname -r
 ${test@Q} ${*@Q} && echo "guest: passed"
 poweroff -f

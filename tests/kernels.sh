@@ -49,7 +49,7 @@ run_tests() {
     export CI=1
     if [ "$version" = 5.10 ]; then
         # The io_uring driver needs Linux 6.0. Debian built this kernel without TLS, so the fallback is tested.
-        export KAFKA_MILLRACE_IO_BACKEND=epoll
+        export TEST_IO_BACKEND=epoll
         drivers=(epoll::)
         has_tls=false
     fi

@@ -30,7 +30,7 @@ use millrace_load::workloads::Load;
 
 fn broker(set: &[&str]) -> Spec {
     Spec::Millrace {
-        program: env!("CARGO_BIN_EXE_millrace").into(),
+        program: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/broker/support/millrace.sh").into(),
         backend: "epoll".to_owned(),
         shards: 1,
         set: set.iter().map(|pair| (*pair).to_owned()).collect(),

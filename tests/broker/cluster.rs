@@ -19,7 +19,6 @@ mod slow_nodes;
 mod stalls;
 mod tuner;
 
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -27,8 +26,8 @@ use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
 
 use crate::support::{
-    ANY_PORT, Client, Cluster, Connection, MILLRACE, Node, NodeConfig, SetOnDrop, TIMEOUT,
-    admin_get, batch, env_or, metrics, run, wait_for, wait_for_value, wait_until, wait_until_eq,
+    ANY_PORT, Client, Cluster, Connection, Node, NodeConfig, SetOnDrop, TIMEOUT, admin_get, batch,
+    env_or, metrics, millrace, run, wait_for, wait_for_value, wait_until, wait_until_eq,
 };
 
 const NODES: usize = 3;
@@ -215,7 +214,7 @@ fn replicas_that_a_node_gets_while_it_joins_are_served() {
     let directory = tempfile::tempdir().unwrap();
 
     // The node gets an id and then fails, because its port is in use.
-    let mut joining = Command::new(MILLRACE);
+    let mut joining = millrace();
     let occupant = std::net::TcpListener::bind(ANY_PORT).unwrap();
     let taken = occupant.local_addr().unwrap().to_string();
     joining.args(["--join", &first, "--listen", &taken, "--data-dir"]).arg(directory.path());
@@ -229,7 +228,7 @@ fn replicas_that_a_node_gets_while_it_joins_are_served() {
 
 /// Runs a command that must succeed, and returns its output.
 fn run_against(node: &Node, line: &str) -> String {
-    run(Command::new(MILLRACE).args(line.split(' ')).arg(format!("-b{}", node.address)))
+    run(millrace().args(line.split(' ')).arg(format!("-b{}", node.address)))
 }
 
 #[test]

@@ -14,8 +14,8 @@ use crate::full_disk::occupy;
 use crate::log_dirs::Dirs;
 use crate::moves::move_request;
 use crate::support::{
-    Broker, Cluster, Filesystem, MILLRACE, NodeConfig, PLACED as TOPIC, Resource, Volume, backends,
-    batch, corrupt_middle, file_names, new_boot, now_ms, run, single_record, wait_until,
+    Broker, Cluster, Filesystem, NodeConfig, PLACED as TOPIC, Resource, Volume, backends, batch,
+    corrupt_middle, file_names, millrace, new_boot, now_ms, run, single_record, wait_until,
     with_settings,
 };
 
@@ -293,7 +293,7 @@ fn a_compressed_file_is_kept_if_the_log_file_beside_it_differs() {
     let compressed = files(dir.path(), ".zstd.log");
     let contents: Vec<_> = compressed.iter().flat_map(fs::read).collect();
     let decompress = || {
-        let mut command = std::process::Command::new(MILLRACE);
+        let mut command = millrace();
         assert!(command.args(["log", "decompress"]).arg(dir.path()).status().unwrap().success());
     };
     decompress();
@@ -370,11 +370,7 @@ fn a_move_copies_the_compressed_files_and_marks_their_destination() {
     assert!(broker.stop());
     let decompress = |names: &[&str]| {
         let paths = names.iter().map(|name| dirs.path(name));
-        std::process::Command::new(MILLRACE)
-            .args(["log", "decompress"])
-            .args(paths)
-            .output()
-            .unwrap()
+        millrace().args(["log", "decompress"]).args(paths).output().unwrap()
     };
     let refusal = decompress(&["a"]);
     assert!(String::from_utf8_lossy(&refusal.stderr).contains("/b has compressed"), "{refusal:?}");
@@ -491,9 +487,7 @@ fn a_new_replica_fits_a_disk_that_is_smaller_than_its_original_bytes() {
     cluster.add(config(&[]).in_dir(&volume.path().join("data")));
     let follower = cluster.node(2);
     let arguments = ["topic", "alter", TOPIC, "--replication-factor", "2", "--execute", "-b"];
-    run(std::process::Command::new(MILLRACE)
-        .args(arguments)
-        .arg(cluster.node(1).address.to_string()));
+    run(millrace().args(arguments).arg(cluster.node(1).address.to_string()));
     cluster.client().await_state(TOPIC, 1, 2);
     assert!(!follower.has_logged("is full"), "{}", follower.log());
 }

@@ -1,18 +1,19 @@
 //! Compares the broker's responses with recordings of Apache Kafka. The test needs no Java.
 
 use std::fmt::Write as _;
-use std::path::Path;
 
-use millrace_oracle::broker::Broker;
-use millrace_oracle::check::{Outcome, allow_list, check};
+use millrace_oracle::check::{Outcome, SETTINGS, allow_list, check};
 
-use crate::support::MILLRACE;
+use crate::support::{Broker, reserve_address, with_settings};
 
 #[test]
 fn responses_match_the_recordings_of_apache_kafka_except_for_allowed_differences() {
-    let broker = Broker::start(Path::new(MILLRACE), &[]).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let address = reserve_address().to_string();
+    let broker = Broker::start_on(&address, dir.path(), &with_settings(&[], &SETTINGS));
+
     let mut differences = String::new();
-    let report = check(&broker.bootstrap, "", &mut |case, outcome| {
+    let report = check(&address, "", &mut |case, outcome| {
         if !matches!(outcome, Outcome::Equal { .. }) {
             let _ = writeln!(differences, "{case}: {outcome:#?}");
         }

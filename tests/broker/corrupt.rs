@@ -11,7 +11,7 @@ use millrace_engine::{BatchIter, ProducerStamp};
 use millrace_net::ErrorCode;
 
 use crate::support::{
-    Broker, Cluster, Connection, MILLRACE, Resource, backends, batch, file_names, wait_until,
+    Broker, Cluster, Connection, Resource, backends, batch, file_names, millrace, wait_until,
 };
 
 /// The number of batches that `fill` writes. Each has one record, and ten make a segment.
@@ -201,7 +201,7 @@ fn a_missing_segment_fails_log_verify_and_reads_until_the_operator_gives_it_up()
     let dir = tempfile::tempdir().unwrap();
     let (base, file) = old_segment(&fill(dir.path(), "auto", "t"));
     let verify = || {
-        let mut command = std::process::Command::new(MILLRACE);
+        let mut command = millrace();
         command.args(["log", "verify"]).arg(dir.path()).output().unwrap().status.code()
     };
     assert_eq!(verify(), Some(0));

@@ -5,7 +5,6 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use millrace_net::messages::produce::ProduceRequest;
 
 use crate::support::{
     Broker, Cluster, Link, MILLRACE, Network, Node, NodeConfig, PLACED as TOPIC, PRODUCE_VERSION,
-    TIMEOUT, batch, env_or, produce_request, run,
+    TIMEOUT, batch, env_or, isolated, produce_request, run,
 };
 
 const MB: usize = 1_000_000;
@@ -118,7 +117,7 @@ fn compare_with_tcp(round_trip_ms: u64) {
     let producer = producer_rate(leader, leader.dir());
 
     let copy_rate = |node: &Node, line: String| {
-        let mut command = Command::new(&program);
+        let mut command = isolated(&program);
         command.args(line.split(' ')).args(["-b", &node.address.to_string()]);
         std::thread::scope(|scope| {
             scope.spawn(|| run(&mut command));

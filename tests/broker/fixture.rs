@@ -1,4 +1,4 @@
-//! The volumes and hosts of `support` have the faults and limits on which other tests rely.
+//! The processes, volumes and hosts of `support` have the isolation, faults and limits on which other tests rely.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -6,9 +6,42 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Filesystem, Link, Network, Process, Speed, Volume, run, wait_until};
+use crate::support::{
+    Broker, Filesystem, Link, Network, Process, Resource, Speed, Volume, metrics, millrace, run,
+    wait_until,
+};
 
 const MIB: usize = 1 << 20;
+
+/// The test runs itself with the variables, because a process cannot safely change its own.
+#[test]
+fn processes_take_settings_from_their_test_and_not_from_the_shell() {
+    const IS_CHILD: &str = "FIXTURE_HAS_SETTINGS";
+    if std::env::var_os(IS_CHILD).is_none() {
+        let output = run(Command::new(std::env::current_exe().unwrap())
+            .arg("processes_take_settings_from_their_test_and_not_from_the_shell")
+            .envs([
+                (IS_CHILD, "1"),
+                ("KAFKA_NUM_PARTITIONS", "7"),
+                ("KAFKA_LOG_RETENTION_HOURS", "1"),
+                ("KAFKA_MILLRACE_IO_BACKEND", "uring"),
+                ("MILLRACE_LOGGING_FORMAT", "invalid"),
+                ("MILLRACE_COMMAND_CONFIG", "missing.properties"),
+                ("TEST_IO_BACKEND", "epoll"),
+            ]));
+        assert!(output.contains(" 1 passed"), "{output}");
+        return;
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let broker =
+        Broker::start_with_environment(&[("KAFKA_LOG_RETENTION_HOURS", "2")], dir.path(), &[]);
+
+    let value = |name| broker.connect().config_value(Resource::Broker("1"), name).unwrap();
+    assert_eq!(["num.partitions", "log.retention.hours"].map(value), ["1", "2"]);
+    assert!(metrics(&broker.admin()).contains(r#"io_backend="epoll""#));
+    run(millrace().args(["topic", "list", "-b", &broker.address.to_string()]));
+}
 
 #[test]
 fn volume_counts_writes_and_reads_of_evicted_files_at_its_speed() {

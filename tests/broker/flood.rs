@@ -6,7 +6,6 @@
 mod clients;
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
@@ -15,7 +14,7 @@ use millrace_net::messages::offset_fetch::OffsetFetchRequest;
 use self::clients::{Consumer, GROUP, LogFile, Producer};
 use crate::support::{
     Cluster, Filesystem, Link, MILLRACE, Network, NodeConfig, Speed, TIMEOUT, Volume, env_or,
-    metrics, require_programs, run, wait_until, with_settings,
+    isolated, metrics, require_programs, run, wait_until, with_settings,
 };
 
 const TOPIC: &str = "logs";
@@ -79,7 +78,7 @@ impl Flood {
 
     fn command(&self, line: &str) {
         let bootstrap = self.network.bootstrap();
-        run(Command::new(&self.program).args(line.split(' ')).args(["-b", &bootstrap]));
+        run(isolated(&self.program).args(line.split(' ')).args(["-b", &bootstrap]));
     }
 
     /// Starts the group and waits for its assignment, because a later rebalance would repeat lines.

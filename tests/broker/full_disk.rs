@@ -3,7 +3,7 @@
 
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsFd as _;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,8 +12,8 @@ use millrace_net::ErrorCode;
 use millrace_uring::sys;
 
 use crate::support::{
-    Broker, Cluster, Connection, Filesystem, MILLRACE, NodeConfig, PLACED, PartitionState,
-    Resource, Volume, backends, batch, wait_until, with_settings,
+    Broker, Cluster, Connection, Filesystem, NodeConfig, PLACED, PartitionState, Resource, Volume,
+    backends, batch, millrace, wait_until, with_settings,
 };
 
 /// The free space of a new volume, MiB.
@@ -312,11 +312,7 @@ fn doctor_names_the_topic_that_filled_the_disk_and_trim_frees_it() {
 }
 
 fn cli(broker: &Broker, line: &str) -> Output {
-    Command::new(MILLRACE)
-        .args(line.split(' '))
-        .arg(format!("-b{}", broker.address))
-        .output()
-        .unwrap()
+    millrace().args(line.split(' ')).arg(format!("-b{}", broker.address)).output().unwrap()
 }
 
 fn await_success(broker: &Broker, line: &str) {

@@ -3,16 +3,16 @@
 mod renewal;
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
-use crate::support::{Broker, Cluster, MILLRACE, NodeConfig, wait_until, wait_until_eq};
+use crate::support::{Broker, Cluster, NodeConfig, millrace, wait_until, wait_until_eq};
 
 const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 const ANY_PORT: &str = "SASL_SSL://127.0.0.1:0";
 
 /// Runs the program in `dir`.
 fn output(dir: &Path, line: &str) -> Output {
-    let mut command = Command::new(MILLRACE);
+    let mut command = millrace();
     command.current_dir(dir).env("MILLRACE_COMMAND_CONFIG", "client.properties");
     command.args(line.split(' ')).output().unwrap()
 }

@@ -15,7 +15,7 @@ use millrace_net::messages::alter_partition_reassignments::{
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 
 use crate::support::{
-    Broker, Cluster, Connection, MILLRACE, NodeConfig, PLACED, batch, metrics, wait_until,
+    Broker, Cluster, Connection, NodeConfig, PLACED, batch, metrics, millrace, wait_until,
     wait_until_eq,
 };
 
@@ -60,7 +60,7 @@ impl Dirs {
 
     /// The output of a start that fails.
     fn failed_start(&self, names: &[&str], extra_arguments: &[&str]) -> String {
-        let output = Command::new(MILLRACE)
+        let output = millrace()
             .args(["serve", "--listen", "127.0.0.1:0", "--set", "millrace.admin.listener="])
             .args(["--set", &self.setting(names)])
             .args(extra_arguments)

@@ -2,14 +2,14 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::metadata::MetadataRequest;
 use serde_json::Value;
 
 use crate::support::{
-    ANY_PORT, Broker, Connection, MILLRACE, Process, Resource, metrics, read_addresses, wait_until,
+    ANY_PORT, Broker, Connection, Process, Resource, metrics, millrace, read_addresses, wait_until,
 };
 
 const LOGGERS: Resource<'_> = Resource::Loggers("1");
@@ -126,7 +126,7 @@ fn a_client_id_can_neither_split_nor_reorder_a_line() {
 #[test]
 fn an_invalid_setting_is_reported_in_the_configured_format() {
     let dir = tempfile::tempdir().unwrap();
-    let output = Command::new(MILLRACE)
+    let output = millrace()
         .args(["--listen", "127.0.0.1:0", "--set", "num.partitions=many"])
         .env("MILLRACE_LOGGING_FORMAT", "json")
         .current_dir(dir.path())
@@ -163,7 +163,7 @@ fn json_lines_have_fields_and_repeats_are_suppressed() {
 fn the_reason_for_an_exit_is_logged_at_any_level() {
     let dir = tempfile::tempdir().unwrap();
     let _holds_the_lock = Broker::start(dir.path(), &[]);
-    let output = Command::new(MILLRACE)
+    let output = millrace()
         .args(["--listen", "127.0.0.1:0", "--set", "millrace.logging.level=off", "--data-dir"])
         .arg(dir.path())
         .output()
@@ -176,7 +176,7 @@ fn the_reason_for_an_exit_is_logged_at_any_level() {
 #[test]
 fn requests_are_served_while_standard_error_is_blocked() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = Command::new(MILLRACE);
+    let mut command = millrace();
     command.args(["--listen", ANY_PORT, "--admin", ANY_PORT, "--data-dir"]).arg(dir.path());
     let mut process = Process::spawn(command.env("RUST_LOG", "debug").stderr(Stdio::piped()));
     let mut lines =

@@ -8,7 +8,7 @@ use std::process::Command;
 use millrace::logging::{self, Format, LoggingConfig};
 
 use crate::support::{
-    ANY_PORT, Connection, MILLRACE, Process, metrics, read_addresses, wait_until,
+    ANY_PORT, Connection, Process, metrics, millrace, read_addresses, wait_until,
 };
 
 /// A broker that logs every request to a non-blocking socket. It is killed when dropped.
@@ -27,7 +27,7 @@ impl VerboseBroker {
         writer.set_nonblocking(true).unwrap();
 
         let process = Process::spawn(
-            Command::new(MILLRACE)
+            millrace()
                 .args(["--listen", ANY_PORT, "--admin", ANY_PORT, "--data-dir"])
                 .arg(dir.path())
                 .env("RUST_LOG", "debug")

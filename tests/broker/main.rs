@@ -1,8 +1,7 @@
 //! Tests that run the built `millrace` program as a child process and talk to it over real sockets.
 //!
 //! They form one program so that they are linked once. `tests/run.sh tls::` runs one module. CI repeats them with
-//! `KAFKA_MILLRACE_IO_BACKEND=epoll`, except those whose names end in `_on_each_driver`, `_on_io_uring` or
-//! `_on_epoll`.
+//! `TEST_IO_BACKEND=epoll`, except those whose names end in `_on_each_driver`, `_on_io_uring` or `_on_epoll`.
 
 #![expect(
     clippy::disallowed_types,

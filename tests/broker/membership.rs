@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use self::Outcome::{Leads, Refuses, Waits};
 use crate::metadata_log::Release::{V4_3, V4_4};
 use crate::metadata_log::{CLUSTER_ID, Release, directory_id, format_node, level};
-use crate::support::{Connection, MILLRACE, Process, batch, wait_for, wait_until};
+use crate::support::{Connection, Process, batch, millrace, wait_for, wait_until};
 
 const BOTH: &str = "broker,controller";
 
@@ -108,7 +108,7 @@ impl Site {
             _ => format!("CONTROLLER://{}", self.controller_address(id)),
         });
 
-        let mut command = Command::new(MILLRACE);
+        let mut command = millrace();
         command
             .args(["--admin", "", "--shards", "2"])
             .env("CLUSTER_ID", CLUSTER_ID)

@@ -19,7 +19,7 @@ use millrace_replication::{BrokerId, Record};
 use millrace_wire::Uuid;
 
 use crate::support::{
-    Broker, FETCH_VERSION, MILLRACE, batch, fetch_request, file_names, wait_until,
+    Broker, FETCH_VERSION, batch, fetch_request, file_names, millrace, wait_until,
 };
 
 pub(crate) const CLUSTER_ID: &str = "bWlsbHJhY2Utb3JhY2xlMQ";
@@ -239,7 +239,7 @@ fn check_formatted_start(release: Release) {
 fn a_cluster_of_a_newer_kafka_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     format_node(dir.path(), 1, Release::V4_3, &[], &[level("metadata.version", 99)]);
-    let output = std::process::Command::new(MILLRACE)
+    let output = millrace()
         .args(["--listen", "127.0.0.1:0", "--data-dir"])
         .arg(dir.path())
         .output()

@@ -4,7 +4,7 @@
 
 use std::assert_matches;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use millrace_engine::ProducerStamp;
 use millrace_net::ErrorCode;
@@ -18,7 +18,7 @@ use millrace_net::messages::describe_log_dirs::{DescribeLogDirsRequest, Describe
 
 use crate::log_dirs::Dirs;
 use crate::support::{
-    Broker, Cluster, Connection, MILLRACE, PLACED, Resource, batch, now_ms, single_record,
+    Broker, Cluster, Connection, PLACED, Resource, batch, millrace, now_ms, single_record,
     wait_until, wait_until_eq, wait_with_backoff,
 };
 
@@ -64,7 +64,7 @@ impl Node {
     }
 
     fn drain(&self, dir: &str, options: &[&str]) -> Output {
-        let mut command = Command::new(MILLRACE);
+        let mut command = millrace();
         command.args([
             "cluster",
             "drain",
@@ -154,7 +154,7 @@ fn balance_spreads_a_topic_over_the_disks_of_a_single_node() {
     let address = node.broker.address.to_string();
     let balance = |options: &[&str]| {
         let arguments = ["cluster", "balance", "--disks", "--bootstrap", &address];
-        let output = Command::new(MILLRACE).args(arguments).args(options).output().unwrap();
+        let output = millrace().args(arguments).args(options).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
@@ -431,7 +431,7 @@ fn the_shards_spread_reassigned_replicas_over_the_open_directories() {
 
     let alter =
         ["topic", "alter", "t", "--replication-factor", "2", "--execute", "--bootstrap", &address];
-    let output = Command::new(MILLRACE).args(alter).output().unwrap();
+    let output = millrace().args(alter).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
     let count = |dir| second.directories().iter().filter(|name| name.starts_with(dir)).count();

@@ -6,13 +6,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::{ANY_PORT, Broker, MILLRACE, Resource};
+use crate::support::{ANY_PORT, Broker, Resource, millrace};
 
 /// Exit status for a configuration that is refused.
 const EXIT_CONFIG: i32 = 78;
 
-fn millrace(dir: &Path) -> Command {
-    let mut command = Command::new(MILLRACE);
+fn serve(dir: &Path) -> Command {
+    let mut command = millrace();
     command.current_dir(dir).args(["serve", "--admin", ""]);
     command
 }
@@ -28,7 +28,7 @@ fn an_unknown_authorizer_stops_startup_before_files_are_created() {
     let class = "com.example.OwnAuthorizer";
     std::fs::write(&file, format!("log.dirs=made\nauthorizer.class.name={class}\n")).unwrap();
 
-    let output = millrace(dir.path()).arg("--config").arg(&file).output().unwrap();
+    let output = serve(dir.path()).arg("--config").arg(&file).output().unwrap();
     assert_eq!(output.status.code(), Some(EXIT_CONFIG), "{}", stderr(&output));
     assert!(
         stderr(&output).contains("authorizer.class.name = 'com.example"),
@@ -44,7 +44,7 @@ fn a_port_in_use_is_reported_with_a_remedy_before_files_are_created() {
     let taken = std::net::TcpListener::bind(ANY_PORT).unwrap();
     let address = taken.local_addr().unwrap();
 
-    let output = millrace(dir.path()).args(["--listen", &address.to_string()]).output().unwrap();
+    let output = serve(dir.path()).args(["--listen", &address.to_string()]).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
     let last = stderr(&output).lines().last().unwrap_or_default().to_owned();
     assert!(last.contains(&address.to_string()) && last.contains("--listen 127.0.0.1:"), "{last}");
@@ -56,7 +56,7 @@ fn a_non_utf8_environment_variable_matters_only_if_it_is_a_setting() {
     let dir = tempfile::tempdir().unwrap();
     let latin1 = OsStr::from_bytes(b"M\xFCller");
     // The last flag ends the start once the environment has been read.
-    let run = |name| millrace(dir.path()).env(name, latin1).args(["--set", "no=1"]).output();
+    let run = |name| serve(dir.path()).env(name, latin1).args(["--set", "no=1"]).output();
 
     let unrelated = stderr(&run("COMPANY").unwrap());
     assert!(unrelated.contains("--set no: unknown setting"), "{unrelated}");

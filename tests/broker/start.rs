@@ -1,13 +1,13 @@
 //! Startup: invalid starts exit with the reason, and many partitions fit within the file descriptor limit.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::produce::ProduceRequest;
 
 use crate::support::{
-    Broker, Connection, MILLRACE, PRODUCE_VERSION, backends, batch, produce_request,
+    Broker, Connection, PRODUCE_VERSION, backends, batch, millrace, produce_request,
 };
 
 /// The number of non-empty partitions in the test with few descriptors.
@@ -19,7 +19,7 @@ const FILES_MAX: u32 = 1_500;
 
 /// Runs a broker that is expected to end by itself.
 fn failed_start(dir: &Path, backend: &str) -> Output {
-    Command::new(MILLRACE)
+    millrace()
         .args(["serve", "--listen", "127.0.0.1:0", "--shards", "2", "--io-backend", backend])
         .args(["--set", "millrace.admin.listener=", "--data-dir"])
         .arg(dir)
@@ -142,7 +142,7 @@ fn many_partitions_recover_and_close_with_few_descriptors() {
 
 #[test]
 fn the_flag_the_log_and_the_metric_report_the_same_version_and_commit() {
-    let output = Command::new(MILLRACE).arg("--version").output().unwrap();
+    let output = millrace().arg("--version").output().unwrap();
     let printed = String::from_utf8(output.stdout).unwrap();
     let number = env!("CARGO_PKG_VERSION");
     let rest = printed.strip_prefix(&format!("millrace {number} (")).expect(&printed);

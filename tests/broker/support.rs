@@ -28,7 +28,8 @@ pub(crate) use self::cluster::{
 };
 pub(crate) use self::network::{Link, Network, PacketFilter};
 pub(crate) use self::ports::{ANY_PORT, reserve_address, start_closing_server};
-pub(crate) use self::process::{MILLRACE, Process};
+use self::process::BACKEND_VARIABLE;
+pub(crate) use self::process::{MILLRACE, Process, isolated, millrace};
 pub(crate) use self::sandbox::{new_boot, require_programs, run};
 pub(crate) use self::volume::{Filesystem, Speed, Volume};
 pub(crate) use self::wait::{
@@ -77,7 +78,7 @@ pub(crate) fn env_or(variable: &str, default: u64) -> u64 {
 /// Returns the available drivers, or only epoll if the environment selects it. A test that loops over them has a
 /// name that ends in `_on_each_driver`.
 pub(crate) fn backends() -> Vec<&'static str> {
-    if std::env::var("KAFKA_MILLRACE_IO_BACKEND").is_ok_and(|backend| backend == "epoll") {
+    if std::env::var(BACKEND_VARIABLE).is_ok_and(|backend| backend == "epoll") {
         return vec!["epoll"];
     }
     if has_io_uring() { vec!["uring", "epoll"] } else { vec!["epoll"] }

@@ -3,14 +3,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use millrace_engine::ProducerStamp;
 use millrace_engine::wal::{format, scan};
 use millrace_net::ErrorCode;
 
 use crate::support::{
-    ANY_PORT, Broker, Connection, Filesystem, MILLRACE, Resource, Volume, backends, batch,
+    ANY_PORT, Broker, Connection, Filesystem, Resource, Volume, backends, batch, millrace,
     wait_until,
 };
 
@@ -257,7 +256,7 @@ fn a_corrupt_wal_stops_startup_and_an_empty_one_does_not() {
     // This overwrites both header pages.
     fs::write(&wal, [&[0xff; 8192], &intact[8192..]].concat()).unwrap();
 
-    let mut command = Command::new(MILLRACE);
+    let mut command = millrace();
     command
         .args(SMALL_WAL)
         .args(["--listen", ANY_PORT, "--admin", "", "--data-dir"])
@@ -282,7 +281,7 @@ fn log_verify_reports_the_wal() {
     let dir = tempfile::tempdir().unwrap();
     lose_power(dir.path(), 1, &[]);
     for path in [dir.path().to_owned(), segment(dir.path(), 0)] {
-        let mut verify = Command::new(MILLRACE);
+        let mut verify = millrace();
         let stderr = verify.args(["log", "verify"]).arg(path).output().unwrap().stderr;
         assert!(
             String::from_utf8_lossy(&stderr)

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Command;
 
 use millrace_net::api_versions::TABLE;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
@@ -15,7 +14,7 @@ use millrace_net::{ApiKey, Request};
 
 use super::{CLUSTER_DENIED, open};
 use crate::support::{
-    Broker, Connection, MILLRACE, admin_get, fetch_request, reserve_address, wait_until,
+    Broker, Connection, admin_get, fetch_request, millrace, reserve_address, wait_until,
     with_settings,
 };
 
@@ -155,7 +154,7 @@ fn a_shared_listener_serves_only_the_principals_of_nodes() {
 fn a_node_joins_a_shared_tls_listener_only_with_the_certificate_of_a_node() {
     let dir = tempfile::tempdir().unwrap();
     let certs = dir.path().join("certs");
-    let mut make = Command::new(MILLRACE);
+    let mut make = millrace();
     assert!(make.args(["certs", "make"]).arg(&certs).output().unwrap().status.success());
 
     let node = |id: u8, certificate: &str, arguments: &[&str]| {

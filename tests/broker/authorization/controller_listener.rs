@@ -1,7 +1,6 @@
 //! A node with SASL for its clients and Kafka's usual PLAINTEXT controller listener.
 
 use std::net::SocketAddr;
-use std::process::Command;
 
 use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller};
@@ -15,7 +14,7 @@ use tempfile::TempDir;
 use super::access::{AUTHORIZER, LOGIN, responds};
 use super::{CLUSTER_DENIED, open};
 use crate::support::{
-    Broker, Connection, MILLRACE, fetch_request, reserve_address, wait_until, with_settings,
+    Broker, Connection, fetch_request, millrace, reserve_address, wait_until, with_settings,
 };
 
 const CLIENTS: &str = "SASL_PLAINTEXT://127.0.0.1:0";
@@ -133,7 +132,7 @@ fn startup_the_configuration_check_and_doctor_name_the_open_listener() {
     let node = site.start_first(&[]);
     node.wait_for_log(WARNING);
 
-    let run = |arguments: &[&str]| Command::new(MILLRACE).args(arguments).output().unwrap();
+    let run = |arguments: &[&str]| millrace().args(arguments).output().unwrap();
     let checked = run(&["--check-config", "--config", &site.config]);
     assert!(checked.status.success() && String::from_utf8_lossy(&checked.stderr).contains(WARNING));
 

@@ -3,13 +3,13 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output, Stdio};
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::{
-    ANY_PORT, Broker, Connection, MILLRACE, TIMEOUT, await_formed, wait_for, wait_for_value,
+    ANY_PORT, Broker, Connection, TIMEOUT, await_formed, millrace, wait_for, wait_for_value,
     wait_until, wait_until_eq,
 };
 
@@ -190,7 +190,7 @@ impl CliBroker {
 
 /// Runs `millrace serve` with an empty environment. Returns `None` if it exits before it listens.
 fn serve(listen: &str, data: &Path, arguments: &[&str]) -> Option<Broker> {
-    let mut command = Command::new(MILLRACE);
+    let mut command = millrace();
     command.arg("serve").env_clear().stdout(Stdio::null());
     Broker::try_start(command, listen, data, arguments)
 }
@@ -207,7 +207,7 @@ pub(crate) fn text(bytes: &[u8]) -> &str {
 
 /// Starts the program with its standard streams piped.
 pub(crate) fn spawn(arguments: &[&str]) -> Child {
-    Command::new(MILLRACE)
+    millrace()
         .args(arguments)
         .env_clear()
         .stdin(Stdio::piped())

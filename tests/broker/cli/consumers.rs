@@ -1,12 +1,11 @@
 //! `millrace consume` with several topics and as a member of a group.
 
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::process::Command;
 
 use serde_json::{Value, json};
 
 use super::broker::{CliBroker, column, spawn};
-use crate::support::{MILLRACE, Process, wait_until};
+use crate::support::{Process, millrace, wait_until};
 
 fn start() -> CliBroker {
     CliBroker::start_with(&[
@@ -70,7 +69,7 @@ fn a_group_commits_only_what_was_printed() {
     // With its output closed, the consumer prints nothing and so must commit nothing.
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let mut closed = Command::new(MILLRACE);
+    let mut closed = millrace();
     closed.env_clear().args(["consume", "t", "tu", "-g", "g", "-b", &broker.listen]).stdout(writer);
     assert!(closed.status().unwrap().success());
     assert_eq!(committed(&broker), json!([3]));

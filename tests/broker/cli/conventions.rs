@@ -6,7 +6,7 @@ use clap::CommandFactory;
 use millrace_cli::Arguments;
 
 use super::broker::{CliBroker, text};
-use crate::support::{MILLRACE, start_closing_server};
+use crate::support::{millrace, start_closing_server};
 
 /// These commands run a broker, are interactive, or print a file for another program.
 const WITHOUT_JSON: [&str; 11] = [
@@ -91,7 +91,7 @@ fn every_command_has_valid_examples_json_and_the_documented_exit_statuses() {
         }
         // Status 3 means that no broker is reachable, and 2 that the input is invalid.
         for (flags, status) in [(["-b", &closing], 3), (["--profile", "missing"], 2)] {
-            let mut program = Command::new(MILLRACE);
+            let mut program = millrace();
             program.env_clear().env("HOME", directory.path()).current_dir(directory.path());
             program.args(&examples[0]).args(flags).args(has("json").then_some("--json"));
             let output = program.output().unwrap();

@@ -3,11 +3,11 @@
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use super::broker::{run, spawn, text};
-use crate::support::{Link, MILLRACE, Network, Process, wait_until};
+use crate::support::{Link, MILLRACE, Network, Process, isolated, millrace, wait_until};
 
 #[test]
 fn a_development_broker_says_how_to_connect_and_leaves_no_data() {
@@ -36,7 +36,7 @@ fn a_development_broker_says_how_to_connect_and_leaves_no_data() {
 #[test]
 fn a_development_broker_uses_the_page_cache_unless_the_user_chooses_a_contract() {
     let contract = |arguments: &[&str], variable: Option<&str>| {
-        let mut command = Command::new(MILLRACE);
+        let mut command = millrace();
         command.args(["dev", "--listen=127.0.0.1:0", "--admin=127.0.0.1:0"]).args(arguments);
         command.envs(variable.map(|value| ("KAFKA_MILLRACE_DURABILITY", value)));
         let mut broker = Process { child: command.stdout(Stdio::piped()).spawn().unwrap() };
@@ -59,7 +59,7 @@ fn a_development_broker_uses_the_page_cache_unless_the_user_chooses_a_contract()
 #[test]
 fn a_development_broker_leaves_no_data_after_a_hangup() {
     // The tests themselves may run under `nohup`.
-    let mut command = Command::new("env");
+    let mut command = isolated("env");
     command.args(["--default-signal=HUP", MILLRACE, "dev"]);
     command.args(["--listen=127.0.0.1:0", "--admin=127.0.0.1:0"]).stdout(Stdio::piped());
     let mut broker = Process { child: command.spawn().unwrap() };
@@ -79,7 +79,7 @@ fn a_development_broker_stays_alone_on_loopback_with_the_variables_of_a_real_nod
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().display();
 
-    let mut command = Command::new(MILLRACE);
+    let mut command = millrace();
     command.arg("dev").stdout(Stdio::piped()).envs([
         ("KAFKA_NODE_ID", "7"),
         ("KAFKA_PROCESS_ROLES", "broker"),
@@ -111,7 +111,7 @@ fn only_the_built_in_listener_also_has_the_ipv6_loopback_address() {
 
     for (arguments, expected) in [(&[][..], has_ipv6), (&["--listen=127.0.0.1:9092"], false)] {
         let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new(MILLRACE);
+        let mut command = millrace();
         command.env_clear().current_dir(dir.path()).args(arguments).stderr(Stdio::null());
         let _broker = Process::spawn(&mut command);
         wait_until("the broker serves", || run(&["topic", "list"], b"").status.success());

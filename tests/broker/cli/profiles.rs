@@ -1,10 +1,9 @@
 //! Connection profiles: their files, their secrets and their precedence.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::process::Command;
 
 use super::broker::{CliBroker, text};
-use crate::support::MILLRACE;
+use crate::support::millrace;
 
 /// A home directory for the profiles of one test.
 struct Home(tempfile::TempDir);
@@ -12,7 +11,7 @@ struct Home(tempfile::TempDir);
 impl Home {
     /// Runs a command, which may start with environment variables, and returns all that it printed.
     fn run(&self, line: &str, status: i32) -> String {
-        let mut command = Command::new(MILLRACE);
+        let mut command = millrace();
         command.env_clear().env("HOME", self.0.path()).current_dir(self.0.path());
         command.envs(line.split(' ').map_while(|word| word.split_once('=')));
         let output =

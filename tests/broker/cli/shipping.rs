@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use serde_json::Value;
 
 use super::broker::{CliBroker, run, spawn, text};
-use crate::support::{ANY_PORT, MILLRACE, Process, read_frame, start_closing_server, wait_until};
+use crate::support::{ANY_PORT, Process, millrace, read_frame, start_closing_server, wait_until};
 
 /// The numbers of a text of numbered lines.
 fn numbers(text: &str) -> Vec<u64> {
@@ -350,7 +350,7 @@ fn a_closed_output_pipe_is_not_an_error() {
 fn an_address_comes_from_the_environment_and_in_several_forms() {
     let broker = CliBroker::start();
     let list = |arguments: &[&str], variable: &str| {
-        let mut command = Command::new(MILLRACE);
+        let mut command = millrace();
         command
             .args(["topic", "list"])
             .args(arguments)

@@ -1,7 +1,5 @@
 //! Responses of a cluster that Apache Kafka's integration tests also check.
 
-use std::process::Command;
-
 use millrace_engine::ProducerStamp;
 use millrace_net::ErrorCode::{self, FencedLeaderEpoch, NotLeaderOrFollower, UnknownLeaderEpoch};
 use millrace_net::messages::list_offsets::{
@@ -9,7 +7,7 @@ use millrace_net::messages::list_offsets::{
 };
 
 use crate::support::{
-    Cluster, Connection, MILLRACE, NodeConfig, PLACED, Resource, batch, fetch_request, wait_for,
+    Cluster, Connection, NodeConfig, PLACED, Resource, batch, fetch_request, millrace, wait_for,
     wait_until_eq,
 };
 
@@ -77,7 +75,7 @@ fn joined_nodes_share_min_isr_and_uncordon_each_other() {
     let mut cluster = Cluster::of(settings.map(|setting| NodeConfig::new(&[setting])));
     let address = cluster.node(1).address.to_string();
     let run = |line: &str| {
-        let mut command = Command::new(MILLRACE);
+        let mut command = millrace();
         let output = command.args(line.split(' ')).args(["-b", &address]).output().unwrap();
         String::from_utf8(output.stderr).unwrap()
     };
@@ -113,7 +111,7 @@ fn negative_replica_ids_read_only_committed_records() {
     let address = leader.address.to_string();
 
     // The high watermark does not advance while the ISR is too small.
-    let mut producer = Command::new(MILLRACE);
+    let mut producer = millrace();
     producer.args(["produce", PLACED, "--acks", "1", "-b", &address, "-f"]);
     assert!(producer.arg(leader.dir().join("meta.properties")).status().unwrap().success());
 

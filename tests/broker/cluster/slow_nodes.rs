@@ -1,12 +1,11 @@
 //! What an operator sees of a follower or a controller that stops. The simulator checks the times and the traps.
 
-use std::process::Command;
 use std::time::Duration;
 
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::produce::ProduceRequest;
 
-use crate::support::{Cluster, MILLRACE, PLACED, batch, metrics, produce_request, wait_until};
+use crate::support::{Cluster, PLACED, batch, metrics, millrace, produce_request, wait_until};
 
 #[test]
 fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
@@ -33,7 +32,7 @@ fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
     });
     let doctor = ["doctor", "-b", &leader.address.to_string(), "--admin", &leader.admin()];
     wait_until("doctor names the follower", || {
-        let output = Command::new(MILLRACE).args(doctor).output().unwrap();
+        let output = millrace().args(doctor).output().unwrap();
         String::from_utf8_lossy(&output.stdout).contains("broker 3 has been slow for")
     });
 

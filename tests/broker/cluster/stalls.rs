@@ -1,11 +1,9 @@
 //! A node whose file system is frozen.
 
-use std::process::Command;
-
 use millrace_engine::ProducerStamp;
 
 use crate::support::{
-    Cluster, Filesystem, MILLRACE, NodeConfig, PLACED, PartitionState, Volume, admin_get, batch,
+    Cluster, Filesystem, NodeConfig, PLACED, PartitionState, Volume, admin_get, batch, millrace,
     wait_until,
 };
 
@@ -36,7 +34,7 @@ fn node_with_frozen_disk_gives_up_its_partitions_and_returns() {
         stalled.client().state(PLACED, 0) != Some(PartitionState { leader: 3, in_sync: 3 })
     });
 
-    let doctor = Command::new(MILLRACE)
+    let doctor = millrace()
         .args([
             "doctor",
             "-b",

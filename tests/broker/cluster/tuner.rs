@@ -1,8 +1,6 @@
 //! The tuner on a cluster that lacks a node.
 
-use std::process::Command;
-
-use crate::support::{Cluster, MILLRACE, wait_until};
+use crate::support::{Cluster, millrace, wait_until};
 
 #[test]
 fn the_tuner_names_a_node_that_is_down() {
@@ -11,7 +9,7 @@ fn the_tuner_names_a_node_that_is_down() {
 
     let address = cluster.node(1).address.to_string();
     wait_until("the node is named", || {
-        let output = Command::new(MILLRACE).args(["tune", "check", "-b", &address]).output();
+        let output = millrace().args(["tune", "check", "-b", &address]).output();
         String::from_utf8_lossy(&output.unwrap().stderr).contains("broker 3 is left out: it is not")
     });
 }

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 use std::{fmt, fs};
 
@@ -13,7 +12,9 @@ use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
 use super::faults::Fault;
-use crate::support::{Cluster, Link, MILLRACE, Network, NodeConfig, PacketFilter, wait_for_value};
+use crate::support::{
+    Cluster, Link, MILLRACE, Network, NodeConfig, PacketFilter, isolated, wait_for_value,
+};
 
 pub(super) const NODES: usize = 3;
 pub(super) const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
@@ -171,7 +172,7 @@ impl Site {
     pub(super) fn run(&self, user: &str, arguments: &[&str]) -> Result<String, String> {
         let addresses: Vec<_> =
             self.cluster.running().map(|node| node.address.to_string()).collect();
-        let mut command = Command::new("timeout");
+        let mut command = isolated("timeout");
         command
             .args(["--signal=KILL", "30", MILLRACE])
             .args(arguments)

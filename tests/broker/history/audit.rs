@@ -2,7 +2,6 @@
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::Command;
 
 use millrace_mirror::protocol;
 use millrace_net::Request;
@@ -16,7 +15,7 @@ use millrace_net::messages::renew_delegation_token::RenewDelegationTokenRequest;
 use socket2::{Domain, Socket, Type};
 
 use super::{await_line, lines_with, start_cluster};
-use crate::support::{ANY_PORT, Broker, Connection, MILLRACE, Resource, wait_until, with_settings};
+use crate::support::{ANY_PORT, Broker, Connection, Resource, millrace, wait_until, with_settings};
 
 const LISTENERS: &str = "SASL_PLAINTEXT://127.0.0.1:0";
 /// Every secret in these tests contains this text.
@@ -140,7 +139,7 @@ fn each_command_that_changes_something_is_logged() {
         ("group delete-offsets g --topic new", "deleted the offset of group \"g\" for new-0"),
         ("group delete g", "deleted group \"g\""),
     ] {
-        let output = Command::new(MILLRACE)
+        let output = millrace()
             .args(command.split(' '))
             .args(["-b", &broker.address.to_string()])
             .env("MILLRACE_COMMAND_CONFIG", "client")

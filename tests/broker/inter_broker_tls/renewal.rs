@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use millrace_tls::Certificate;
 use millrace_tls::keystore::{Passwords, read_key};
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::{config, output, prepare, run};
 use crate::support::{
-    Broker, Cluster, MILLRACE, Node, Process, reserve_address, wait_until, wait_with_backoff,
+    Broker, Cluster, Node, Process, millrace, reserve_address, wait_until, wait_with_backoff,
 };
 
 const SURVIVES: &str = "survives the loss of any one node: yes";
@@ -203,7 +203,7 @@ fn a_node_that_waits_for_a_new_cluster_loads_repaired_stores() {
     cluster.launch(config(dir, "node", &["--shards=1", &join]).listening_on(&first));
 
     write_foreign_properties(dir);
-    let mut command = Command::new(MILLRACE);
+    let mut command = millrace();
     command.current_dir(dir).args(["--config=foreign.properties", "--data-dir=1", "--shards=1"]);
     command.args(["--admin=127.0.0.1:0", "--listen", &second, &join]).stdout(Stdio::null());
     let _second = Process::spawn(command.stderr(fs::File::create(dir.join("log")).unwrap()));

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use super::ports::Reservations;
 use super::process::{file_limiter, launched_by};
-use super::{ANY_PORT, Connection, MILLRACE, Process, wait_for, wait_until, wait_until_eq};
+use super::{
+    ANY_PORT, Connection, MILLRACE, Process, millrace, wait_for, wait_until, wait_until_eq,
+};
 
 /// The number of log lines to show when a test fails.
 const LINES_SHOWN: usize = 12;
@@ -33,8 +35,7 @@ impl Broker {
 
     /// Starts a broker with these listeners.
     pub(crate) fn start_on(listeners: &str, dir: &Path, arguments: &[&str]) -> Self {
-        Self::try_start(Command::new(MILLRACE), listeners, dir, arguments)
-            .expect("the broker starts")
+        Self::try_start(millrace(), listeners, dir, arguments).expect("the broker starts")
     }
 
     /// Starts a broker on the address of an earlier one.
@@ -54,7 +55,7 @@ impl Broker {
         dir: &Path,
         arguments: &[&str],
     ) -> Self {
-        let mut command = Command::new(MILLRACE);
+        let mut command = millrace();
         command.envs(variables.iter().copied());
         Self::try_start(command, ANY_PORT, dir, arguments).expect("the broker starts")
     }

@@ -1,4 +1,4 @@
-//! A child process that does not outlive its test.
+//! A child process that inherits no settings from the shell, and does not outlive its test.
 
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
@@ -8,10 +8,35 @@ use super::wait_until;
 /// The program under test.
 pub(crate) const MILLRACE: &str = env!("CARGO_BIN_EXE_millrace");
 
+/// The variable that selects the driver of every broker whose test does not choose one.
+pub(super) const BACKEND_VARIABLE: &str = "TEST_IO_BACKEND";
+
+/// Returns a command that runs the program under test.
+pub(crate) fn millrace() -> Command {
+    isolated(MILLRACE)
+}
+
+/// Returns a command without the variables from which Millrace would take settings. A variable that the test
+/// adds afterwards applies.
+pub(crate) fn isolated(program: &str) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("KAFKA_") || text.starts_with("MILLRACE_") || text == "CLUSTER_ID" {
+            command.env_remove(&name);
+        }
+    }
+
+    if let Some(backend) = std::env::var_os(BACKEND_VARIABLE) {
+        command.env("KAFKA_MILLRACE_IO_BACKEND", backend);
+    }
+    command
+}
+
 /// Returns a command that runs `program` through a launcher such as `nsenter`, which may be empty.
 pub(super) fn launched_by(launcher: &[String], program: &str) -> Command {
     let mut words = launcher.iter().map(String::as_str).chain([program]);
-    let mut command = Command::new(words.next().unwrap());
+    let mut command = isolated(words.next().unwrap());
     command.args(words);
     command
 }

@@ -13,6 +13,14 @@ use crate::layout::Layouts;
 use crate::mask::{MaskOptions, masked};
 use crate::script::{Player, Script};
 
+/// The settings of a broker that is checked. Kafka was recorded with the first two. The last postpones the
+/// first retention check, which would delete the old records of whichever case is running.
+pub const SETTINGS: [&str; 3] = [
+    "group.initial.rebalance.delay.ms=0",
+    "offsets.topic.num.partitions=4",
+    "log.initial.task.delay.ms=3600000",
+];
+
 /// The result of one case.
 #[derive(Debug)]
 pub enum Outcome {

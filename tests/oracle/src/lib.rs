@@ -17,7 +17,6 @@
 )]
 
 pub mod batch;
-pub mod broker;
 pub mod cases;
 pub mod check;
 pub mod codec;

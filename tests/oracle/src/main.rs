@@ -8,14 +8,13 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use millrace_oracle::check::{self, Mismatch, Outcome};
 use millrace_oracle::compare::Difference;
-use millrace_oracle::{broker, import};
+use millrace_oracle::import;
 
 const USAGE: &str = "usage: millrace-oracle layouts FOLDER            field tables from Kafka's message descriptions
        millrace-oracle record HOST:PORT [FILTER]   record the newest Apache Kafka's answers
        millrace-oracle record --older VERSION HOST:PORT [FILTER]
                                                    record what an older one answers otherwise
        millrace-oracle check HOST:PORT [FILTER]    compare a broker with the recording
-       millrace-oracle check --start BINARY [FILTER] [-- ARGUMENTS...]
        millrace-oracle list [FILTER]               names of the cases";
 
 fn main() -> ExitCode {
@@ -47,23 +46,6 @@ fn run() -> Result<bool> {
         }
         ["record", bootstrap] => record(bootstrap, ""),
         ["record", bootstrap, filter] => record(bootstrap, filter),
-        ["check", "--start", binary, ref rest @ ..] => {
-            let (filter, extra) = match rest {
-                ["--", extra @ ..] => ("", extra),
-                [filter, "--", extra @ ..] => (*filter, extra),
-                [filter] => (*filter, [].as_slice()),
-                [] => ("", [].as_slice()),
-                _ => bail!(USAGE),
-            };
-
-            let mut broker = broker::Broker::start(Path::new(binary), extra)?;
-            let passed = check_broker(&broker.bootstrap, filter);
-            if !broker.is_running() {
-                println!("the broker died:\n{}", broker.log());
-                return Ok(false);
-            }
-            passed
-        }
         ["check", bootstrap] => check_broker(bootstrap, ""),
         ["check", bootstrap, filter] => check_broker(bootstrap, filter),
         ["list"] => list_cases(""),

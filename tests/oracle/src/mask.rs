@@ -194,8 +194,8 @@ fn normalize_list(api: &str, name: &str, list: &mut Vec<Value>, options: MaskOpt
         list.retain(|batch| batch.get("partial").is_none());
     }
     if name == "Configs" {
-        // The oracle sets this value itself when it starts Millrace.
-        list.retain(|config| config["Name"] != crate::broker::RETENTION_DELAY);
+        // Only the checked broker has this setting. See `check::SETTINGS`.
+        list.retain(|config| config["Name"] != "log.initial.task.delay.ms");
     }
 
     if options.only_own {

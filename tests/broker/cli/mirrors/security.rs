@@ -7,7 +7,7 @@ use millrace_mirror::protocol::{Action, Report, Request, Response};
 
 use super::*;
 use crate::cli::broker::run;
-use crate::support::{Broker, MILLRACE, wait_until};
+use crate::support::{Broker, millrace, wait_until};
 
 const PASSWORD: &str = "correct-horse";
 const AUTHORIZER: &str =
@@ -17,8 +17,7 @@ const AUTHORIZER: &str =
 /// its users into `dir`.
 fn tls_source(dir: &Path) -> Broker {
     let path = dir.display();
-    let output =
-        std::process::Command::new(MILLRACE).args(["certs", "make"]).current_dir(dir).output();
+    let output = millrace().args(["certs", "make"]).current_dir(dir).output();
     assert!(output.unwrap().status.success());
 
     let write = |name: &str, certificate: &str, settings: String| {

@@ -4,7 +4,6 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 
 use millrace_io::WallMs;
 use millrace_quorum::{METADATA_DIRECTORY, snapshot};
@@ -15,8 +14,8 @@ use tempfile::TempDir;
 
 use super::LINK;
 use crate::support::{
-    Broker, Client, Connection, MILLRACE, Network, PLACED, await_formed, concurrently, now_ms, run,
-    single_record, with_settings,
+    Broker, Client, Connection, MILLRACE, Network, PLACED, await_formed, concurrently, millrace,
+    now_ms, run, single_record, with_settings,
 };
 
 const CLUSTER_ID: &str = "c2VwYXJhdGUtaG9zdHMtMQ";
@@ -119,7 +118,7 @@ fn nodes_join_with_tls_and_sasl() {
     let Some(site) = Site::create(&["node"]) else { return };
     let certificates = site.directory.path().join("certs");
     let hosts = ["--host", "node1", "--host", "node2", "--host", "node3"];
-    run(Command::new(MILLRACE).args(["certs", "make"]).arg(&certificates).args(hosts));
+    run(millrace().args(["certs", "make"]).arg(&certificates).args(hosts));
 
     let settings = [
         "millrace.join=node1:9093,node2:9093,node3:9093",

@@ -15,6 +15,7 @@ mod clients;
 mod connections;
 mod console;
 mod errors;
+mod exposition;
 mod groups;
 mod health;
 mod hosts;

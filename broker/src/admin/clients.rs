@@ -1,15 +1,19 @@
 //! Renders the metrics that clients have pushed.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::Arc;
 
-use super::metrics::{COUNTER, Family, GAUGE, Label, UserNames, write_header};
+use super::exposition::Exposition;
+use super::metrics::{COUNTER, Family, GAUGE, UserNames};
 use crate::telemetry::series::{OWN_LABELS, Series, format_number};
 use crate::telemetry::subscriptions::Identity;
 
 /// Appends the series of all clients, grouped by name.
-pub(super) fn write(out: &mut String, clients: &[(Arc<Identity>, Arc<Series>)], users: UserNames) {
+pub(super) fn write(
+    out: &mut Exposition,
+    clients: &[(Arc<Identity>, Arc<Series>)],
+    users: UserNames,
+) {
     let mut families: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (identity, series) in clients {
         for ((name, labels), sample) in series.iter() {
@@ -20,33 +24,25 @@ pub(super) fn write(out: &mut String, clients: &[(Arc<Identity>, Arc<Series>)], 
     for (name, samples) in families {
         let is_counter = samples.iter().all(|(.., sample)| sample.is_counter);
         let kind = if is_counter { COUNTER } else { GAUGE };
-        write_header(out, &Family::new(name, kind, "A metric that clients have pushed."));
+        out.begin(&Family::new(name, kind, "A metric that clients have pushed."));
 
-        for (identity, labels, sample) in samples {
-            out.push_str(name);
-            write_labels(out, identity, labels, users);
-            let _ = writeln!(out, " {}", format_number(sample.value));
+        for (identity, pushed, sample) in samples {
+            out.sample(&labels(identity, pushed, users), format_number(sample.value));
         }
     }
 }
 
-/// Appends, in braces, the labels that identify the client and then those that it has pushed.
-fn write_labels(
-    out: &mut String,
-    identity: &Identity,
-    pushed: &[(String, String)],
+/// Returns the labels that identify the client, and then those that it has pushed.
+fn labels<'a>(
+    identity: &'a Identity,
+    pushed: &'a [(String, String)],
     users: UserNames,
-) {
+) -> Vec<(&'a str, &'a str)> {
     let [client_id, instance, software, ..] = identity.fields.each_ref().map(String::as_str);
     let user = users.label(&identity.user);
     let own = OWN_LABELS.into_iter().zip([client_id, instance, software, user]);
     let pushed = pushed.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-
-    for (index, (key, value)) in own.chain(pushed).enumerate() {
-        let separator = if index == 0 { '{' } else { ',' };
-        let _ = write!(out, "{separator}{key}=\"{}\"", Label(value));
-    }
-    out.push('}');
+    own.chain(pushed).collect()
 }
 
 #[cfg(test)]
@@ -56,12 +52,9 @@ mod tests {
     #[test]
     fn a_hidden_user_has_an_empty_label() {
         let identity = Identity { user: "alice".to_owned(), ..Identity::default() };
-        for (users, label) in
-            [(UserNames::Shown, "user=\"alice\""), (UserNames::Hidden, "user=\"\"")]
-        {
-            let mut out = String::new();
-            write_labels(&mut out, &identity, &[], users);
-            assert!(out.contains(label), "{out}");
+        for (users, user) in [(UserNames::Shown, "alice"), (UserNames::Hidden, "")] {
+            let labels = labels(&identity, &[], users);
+            assert!(labels.contains(&("user", user)), "{labels:?}");
         }
     }
 }

@@ -1,11 +1,11 @@
 //! The metrics of what interrupts clients: error responses, rebalances and rejected records.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use millrace_groups::GroupType;
 
-use super::metrics::{COUNTER, Family, Label, write_header};
+use super::exposition::Exposition;
+use super::metrics::{COUNTER, Family};
 use crate::metrics::counters::Counters;
 use crate::metrics::rejected::{self, RejectionKey, RejectionKind};
 use crate::shard::api::table::HANDLED;
@@ -42,42 +42,40 @@ pub(super) fn error_families() -> [Family; 4] {
     ]
 }
 
-pub(super) fn write(out: &mut String, shards: &[&Counters]) {
+pub(super) fn write(out: &mut Exposition, shards: &[&Counters]) {
     let [errors, rebalances, rejections, refusals] = error_families();
 
-    write_header(out, &errors);
+    out.begin(&errors);
     for api in HANDLED {
         let mut totals = BTreeMap::<_, u64>::new();
         for (error, count) in shards.iter().flat_map(|shard| shard.errors.of(*api)) {
             *totals.entry(error.name()).or_default() += count;
         }
 
-        let api = api.name();
         for (error, total) in totals {
-            let _ = writeln!(out, "{}{{api=\"{api}\",error=\"{error}\"}} {total}", errors.name);
+            out.sample(&[("api", api.name()), ("error", error)], total);
         }
     }
 
-    write_header(out, &rebalances);
+    out.begin(&rebalances);
     for kind in GroupType::ALL {
         let total: u64 = shards.iter().map(|shard| shard.rebalances[kind as usize].get()).sum();
-        let _ = writeln!(out, "{}{{type=\"{}\"}} {total}", rebalances.name, kind.name());
+        out.sample(&[("type", kind.name())], total);
     }
 
     write_rejections(out, &rejections, shards, RejectionKind::Batch);
     write_rejections(out, &refusals, shards, RejectionKind::Topic);
 }
 
-fn write_rejections(out: &mut String, family: &Family, shards: &[&Counters], kind: RejectionKind) {
-    write_header(out, family);
+fn write_rejections(
+    out: &mut Exposition,
+    family: &Family,
+    shards: &[&Counters],
+    kind: RejectionKind,
+) {
+    out.begin(family);
     for (RejectionKey { topic, client_id, error }, series) in rejected::of_node(shards, kind) {
-        let _ = writeln!(
-            out,
-            "{}{{topic=\"{}\",client_id=\"{}\",error=\"{error}\"}} {}",
-            family.name,
-            Label(&topic),
-            Label(&client_id),
-            series.count
-        );
+        let labels = [("topic", &*topic), ("client_id", &*client_id), ("error", error)];
+        out.sample(&labels, series.count);
     }
 }

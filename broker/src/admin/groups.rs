@@ -2,12 +2,12 @@
 //!
 //! The shards limit their number to `millrace.group.metrics.max`.
 
-use std::fmt::Write;
 use std::sync::Arc;
 
 use millrace_groups::GroupReport;
 
-use super::metrics::{Family, GAUGE, Label, write_header};
+use super::exposition::Exposition;
+use super::metrics::{Family, GAUGE};
 use crate::metrics::group_lag::{GroupLag, GroupLags};
 
 /// Returns the group metrics with their label names.
@@ -42,59 +42,51 @@ pub(super) fn group_families() -> [(Family, &'static str); 6] {
 }
 
 /// Appends all group metrics to `out`.
-pub(super) fn write(out: &mut String, published: &[Arc<GroupLags>]) {
+pub(super) fn write(out: &mut Exposition, published: &[Arc<GroupLags>]) {
     let groups = || published.iter().flat_map(|lags| &lags.groups);
     let [lag, deleted, committed, members, state, omitted] =
         group_families().map(|(family, _)| family);
 
-    write_header(out, &lag);
+    out.begin(&lag);
     for GroupLag { report, lags, .. } in groups() {
-        write_partitions(out, &lag.name, report, lags.iter().copied());
+        write_partitions(out, report, lags.iter().copied());
     }
 
-    write_header(out, &deleted);
+    out.begin(&deleted);
     for GroupLag { report, deleted_unread, .. } in groups() {
-        write_partitions(out, &deleted.name, report, deleted_unread.iter().copied());
+        write_partitions(out, report, deleted_unread.iter().copied());
     }
 
-    write_header(out, &committed);
+    out.begin(&committed);
     for GroupLag { report, .. } in groups() {
         let offsets = report.offsets.iter().map(|(_, _, offset)| Some(*offset));
-        write_partitions(out, &committed.name, report, offsets);
+        write_partitions(out, report, offsets);
     }
 
-    write_header(out, &members);
+    out.begin(&members);
     for GroupLag { report, .. } in groups() {
-        let group = Label(&report.name);
-        let _ = writeln!(out, "{}{{group=\"{group}\"}} {}", members.name, report.members);
+        out.sample(&[("group", &report.name)], report.members);
     }
 
-    write_header(out, &state);
+    out.begin(&state);
     for GroupLag { report, .. } in groups() {
-        let group = Label(&report.name);
-        let _ = writeln!(out, "{}{{group=\"{group}\",state=\"{}\"}} 1", state.name, report.state);
+        out.sample(&[("group", &report.name), ("state", report.state)], 1);
     }
 
-    write_header(out, &omitted);
     let omitted_count: usize = published.iter().map(|lags| lags.omitted).sum();
-    let _ = writeln!(out, "{} {omitted_count}", omitted.name);
+    out.scalar(&omitted, omitted_count);
 }
 
 /// Appends a sample for each known value. `values` has an entry for each of the group's offsets.
 fn write_partitions(
-    out: &mut String,
-    name: &str,
+    out: &mut Exposition,
     group: &GroupReport,
     values: impl Iterator<Item = Option<i64>>,
 ) {
-    let label = Label(&group.name);
     for ((topic, index, _), value) in group.offsets.iter().zip(values) {
         let Some(value) = value else { continue };
-        let topic = Label(topic);
-        let _ = writeln!(
-            out,
-            "{name}{{group=\"{label}\",topic=\"{topic}\",partition=\"{index}\"}} {value}"
-        );
+        let partition = index.to_string();
+        out.sample(&[("group", &group.name), ("topic", topic), ("partition", &partition)], value);
     }
 }
 
@@ -114,13 +106,12 @@ mod tests {
             GroupLag { report, lags: vec![Some(4), None], deleted_unread: vec![Some(2), None] };
         let lags = GroupLags { groups: vec![group], omitted: 9 };
 
-        let mut out = String::new();
+        let mut out = Exposition::default();
         write(&mut out, &[Arc::new(lags)]);
 
-        let samples: Vec<&str> = out.lines().filter(|line| !line.starts_with('#')).collect();
         let group = r#"group="a\"b\\c\n""#;
         assert_eq!(
-            samples,
+            out.samples(),
             [
                 format!("millrace_consumer_group_lag{{{group},topic=\"t\",partition=\"0\"}} 4"),
                 format!(

@@ -1,11 +1,10 @@
 //! Renders `/metrics` in the Prometheus text exposition format, and lists the metric families.
 
-use std::fmt::Write;
-
 use millrace_text::version;
 use millrace_uring::CounterValues;
 
 use super::MetricSources;
+use super::exposition::Exposition;
 use super::process::ProcessUsage;
 use crate::metrics::counters::{Counters, Kind, STAGES, UNBOUNDED};
 use crate::metrics::latency::{LATENCY_BUCKETS, Latency};
@@ -94,9 +93,9 @@ pub(super) fn stage_family() -> Family {
     )
 }
 
-/// Returns the process metrics, in the order of [`process_values`].
-pub(super) fn process_families() -> Vec<Family> {
-    vec![
+/// Returns the process metrics, in the order of [`write_process_metrics`].
+pub(super) fn process_families() -> [Family; 10] {
+    [
         Family::new("millrace_shards", GAUGE, "Number of shards."),
         Family::new(
             "millrace_build_info",
@@ -144,7 +143,7 @@ pub(super) const DEPRECATED: [(&str, &str, &str); 2] = [
 /// Renders all metrics, or all but the deprecated ones if the query has `deprecated=false`.
 pub(super) fn text(sources: &MetricSources, query: &str, users: UserNames) -> String {
     let shards = sources.counters();
-    let mut out = String::with_capacity(64 << 10);
+    let mut out = Exposition::default();
 
     let omits_deprecated = query.split('&').any(|parameter| parameter == "deprecated=false");
     write_broker_metrics(&mut out, &shards, omits_deprecated);
@@ -158,27 +157,25 @@ pub(super) fn text(sources: &MetricSources, query: &str, users: UserNames) -> St
     super::groups::write(&mut out, &super::lag::of_own_groups(sources));
     super::quotas::write(&mut out, &shards, users);
     write_driver_metrics(&mut out, sources);
-    for (family, (labels, value)) in process_families().iter().zip(process_values(sources)) {
-        write_sample(&mut out, family, &labels, &value);
-    }
+    write_process_metrics(&mut out, sources);
     super::clients::write(&mut out, &sources.telemetry.pushed(), users);
-    out
+    out.into_text()
 }
 
-fn write_broker_metrics(out: &mut String, shards: &[&Counters], omits_deprecated: bool) {
+fn write_broker_metrics(out: &mut Exposition, shards: &[&Counters], omits_deprecated: bool) {
     for (family, total) in broker_families().iter().zip(aggregate(shards)) {
         let replacement = DEPRECATED.iter().find(|(deprecated, ..)| *deprecated == family.name);
         if let Some((_, name, help)) = replacement {
             // The deprecated counters are in milliseconds.
             let total_us = total.saturating_mul(1000);
-            write_sample(out, &Family::new(name, COUNTER, help), "", &seconds(total_us));
+            out.scalar(&Family::new(name, COUNTER, help), seconds(total_us));
             if omits_deprecated {
                 continue;
             }
         }
 
         let value = if total == UNBOUNDED { "+Inf".to_owned() } else { total.to_string() };
-        write_sample(out, family, "", &value);
+        out.scalar(family, value);
     }
 }
 
@@ -198,76 +195,60 @@ fn aggregate(shards: &[&Counters]) -> [u64; Counters::DESCRIBED.len()] {
     totals
 }
 
-fn write_driver_metrics(out: &mut String, sources: &MetricSources) {
+fn write_driver_metrics(out: &mut Exposition, sources: &MetricSources) {
     let per_driver = sources.drivers.iter().map(|counters| counters.values());
     let totals = per_driver.fold(CounterValues::default(), |sum, values| sum.plus(&values));
 
     let values = totals.iter().map(|(_, value)| value).chain([totals.syscalls()]);
     for (family, value) in driver_families().iter().zip(values) {
-        write_sample(out, family, "", &value.to_string());
+        out.scalar(family, value);
     }
 }
 
-/// Returns the labels and the value of each of [`process_families`].
-fn process_values(sources: &MetricSources) -> Vec<(String, String)> {
-    let usage = ProcessUsage::read();
-    let build = format!(
-        "{{version=\"{}\",io_backend=\"{}\",commit=\"{}\"}}",
-        version::NUMBER,
-        sources.backend,
-        version::commit()
+fn write_process_metrics(out: &mut Exposition, sources: &MetricSources) {
+    let [shards, build, dropped, suppressed, cpu, resident, address_space, fds, threads, start] =
+        process_families();
+    out.scalar(&shards, sources.shards.len());
+
+    out.begin(&build);
+    let commit = version::commit();
+    out.sample(
+        &[("version", version::NUMBER), ("io_backend", sources.backend), ("commit", commit)],
+        1,
     );
-    let plain = |value: String| (String::new(), value);
 
-    vec![
-        plain(sources.shards.len().to_string()),
-        (build, "1".to_owned()),
-        plain(crate::logging::lines_dropped().to_string()),
-        plain(crate::logging::lines_suppressed().to_string()),
-        plain(seconds(usage.cpu_us)),
-        plain(usage.resident_bytes.to_string()),
-        plain(usage.virtual_bytes.to_string()),
-        plain(usage.open_fds.to_string()),
-        plain(usage.threads.to_string()),
-        plain(seconds(usage.start_us)),
-    ]
+    out.scalar(&dropped, crate::logging::lines_dropped());
+    out.scalar(&suppressed, crate::logging::lines_suppressed());
+
+    let usage = ProcessUsage::read();
+    out.scalar(&cpu, seconds(usage.cpu_us));
+    out.scalar(&resident, usage.resident_bytes);
+    out.scalar(&address_space, usage.virtual_bytes);
+    out.scalar(&fds, usage.open_fds);
+    out.scalar(&threads, usage.threads);
+    out.scalar(&start, seconds(usage.start_us));
 }
 
-// Writing to a `String` cannot fail, so the results are ignored here and below.
-pub(super) fn write_header(out: &mut String, family: &Family) {
-    let Family { name, kind, help } = family;
-    let _ = writeln!(out, "# HELP {name} {}", help.replace('\\', "\\\\"));
-    let _ = writeln!(out, "# TYPE {name} {kind}");
-}
-
-fn write_sample(out: &mut String, family: &Family, labels: &str, value: &str) {
-    write_header(out, family);
-    let _ = writeln!(out, "{}{labels} {value}", family.name);
-}
-
-fn write_api_latencies(out: &mut String, shards: &[&Counters]) {
-    let family = latency_family();
-    write_header(out, &family);
+fn write_api_latencies(out: &mut Exposition, shards: &[&Counters]) {
+    out.begin(&latency_family());
     for key in HANDLED {
         let per_shard = shards.iter().map(|shard| shard.api(*key));
-        write_histogram(out, &family.name, &format!("api=\"{}\"", key.name()), per_shard);
+        write_histogram(out, ("api", key.name()), per_shard);
     }
 }
 
-fn write_stage_latencies(out: &mut String, shards: &[&Counters]) {
-    let family = stage_family();
-    write_header(out, &family);
+fn write_stage_latencies(out: &mut Exposition, shards: &[&Counters]) {
+    out.begin(&stage_family());
     for stage in STAGES {
         let per_shard = shards.iter().map(|shard| shard.stage(stage));
-        write_histogram(out, &family.name, &format!("stage=\"{}\"", stage.name()), per_shard);
+        write_histogram(out, ("stage", stage.name()), per_shard);
     }
 }
 
 /// Appends one histogram, summed over the shards.
 fn write_histogram<'a, const PRECISION_BITS: u32, const BUCKETS: usize>(
-    out: &mut String,
-    name: &str,
-    label: &str,
+    out: &mut Exposition,
+    label: (&str, &str),
     latencies: impl Iterator<Item = &'a Latency<PRECISION_BITS, BUCKETS>>,
 ) {
     let mut counts = [0_u64; LATENCY_BUCKETS];
@@ -284,27 +265,10 @@ fn write_histogram<'a, const PRECISION_BITS: u32, const BUCKETS: usize>(
     for (power, count) in counts.iter().enumerate() {
         cumulative += count;
         let le = if power + 1 < counts.len() { seconds(1 << power) } else { "+Inf".to_owned() };
-        let _ = writeln!(out, "{name}_bucket{{{label},le=\"{le}\"}} {cumulative}");
+        out.suffixed("_bucket", &[label, ("le", &le)], &cumulative);
     }
-    let _ = writeln!(out, "{name}_sum{{{label}}} {}", seconds(sum_ns / 1000));
-    let _ = writeln!(out, "{name}_count{{{label}}} {cumulative}");
-}
-
-/// Displays a label value with its quotes, backslashes and line feeds escaped.
-pub(super) struct Label<'a>(pub(super) &'a str);
-
-impl std::fmt::Display for Label<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for character in self.0.chars() {
-            match character {
-                '\\' => f.write_str("\\\\")?,
-                '"' => f.write_str("\\\"")?,
-                '\n' => f.write_str("\\n")?,
-                other => f.write_char(other)?,
-            }
-        }
-        Ok(())
-    }
+    out.suffixed("_sum", &[label], &seconds(sum_ns / 1000));
+    out.suffixed("_count", &[label], &cumulative);
 }
 
 /// Formats microseconds as a decimal number of seconds.

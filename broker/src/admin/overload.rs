@@ -1,9 +1,8 @@
 //! The metrics of backpressure and of the memory budgets.
 
-use std::fmt::Write;
-
 use super::MetricSources;
-use super::metrics::{COUNTER, Family, GAUGE, write_header};
+use super::exposition::Exposition;
+use super::metrics::{COUNTER, Family, GAUGE};
 use crate::metrics::backpressure::Resource;
 
 /// Returns the families in the order in which [`write()`] renders them.
@@ -24,28 +23,27 @@ pub(super) fn overload_families() -> [Family; 4] {
     ]
 }
 
-pub(super) fn write(out: &mut String, sources: &MetricSources) {
+pub(super) fn write(out: &mut Exposition, sources: &MetricSources) {
     let [backpressure, limit, sizes, reserved] = overload_families();
 
-    write_header(out, &backpressure);
+    out.begin(&backpressure);
     let shards = sources.counters();
     for resource in Resource::ALL {
         let sum: u64 = shards.iter().map(|shard| shard.backpressure[resource as usize].get()).sum();
-        let _ = writeln!(out, "{}{{resource=\"{}\"}} {sum}", backpressure.name, resource.name());
+        out.sample(&[("resource", resource.name())], sum);
     }
 
     // Only unit tests have no setup.
     let Some(memory) = sources.setup.as_ref().map(|setup| &setup.shared.memory) else { return };
-    write_header(out, &limit);
-    let _ = writeln!(out, "{} {}", limit.name, memory.limit_bytes);
+    out.scalar(&limit, memory.limit_bytes);
 
-    write_header(out, &sizes);
+    out.begin(&sizes);
     for (name, budget) in memory.budgets() {
-        let _ = writeln!(out, "{}{{budget=\"{name}\"}} {}", sizes.name, budget.limit());
+        out.sample(&[("budget", name)], budget.limit());
     }
 
-    write_header(out, &reserved);
+    out.begin(&reserved);
     for (name, budget) in memory.budgets() {
-        let _ = writeln!(out, "{}{{budget=\"{name}\"}} {}", reserved.name, budget.used());
+        out.sample(&[("budget", name)], budget.used());
     }
 }

@@ -3,13 +3,13 @@
 //! The shards' counts only grow. A window is therefore the difference between the current counts and
 //! those that an earlier scrape has saved, and costs the shards nothing.
 
-use std::fmt::Write;
 use std::sync::{Mutex, PoisonError};
 
 use hdrhistogram::Histogram;
 use millrace_io::Mono;
 
-use super::metrics::{Family, GAUGE, seconds, write_header};
+use super::exposition::Exposition;
+use super::metrics::{Family, GAUGE, seconds};
 use crate::metrics::counters::{Counters, STAGES, Stage};
 use crate::metrics::latency::{StageLatency, TRACKED_US_MAX};
 
@@ -33,9 +33,8 @@ pub struct Percentiles(Mutex<[Window; STAGES.len()]>);
 
 impl Percentiles {
     /// Appends the percentiles of each stage whose window is not empty.
-    pub(super) fn write(&self, out: &mut String, shards: &[&Counters], now: Mono) {
-        let family = percentile_family();
-        write_header(out, &family);
+    pub(super) fn write(&self, out: &mut Exposition, shards: &[&Counters], now: Mono) {
+        out.begin(&percentile_family());
 
         // The counts are read under the lock, so they are never older than the saved ones.
         let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -49,8 +48,8 @@ impl Percentiles {
                 // The histogram stores each bucket's bound minus one.
                 let us = histogram.value_at_percentile(percentile) + 1;
                 let value = if us > TRACKED_US_MAX { "+Inf".to_owned() } else { seconds(us) };
-                let labels = format!("stage=\"{}\",percentile=\"{percentile}\"", stage.name());
-                let _ = writeln!(out, "{}{{{labels}}} {value}", family.name);
+                let percentile = percentile.to_string();
+                out.sample(&[("stage", stage.name()), ("percentile", &percentile)], value);
             }
         }
     }
@@ -98,11 +97,10 @@ mod tests {
 
     /// Returns the value of each sample.
     fn scrape(percentiles: &Percentiles, shards: &[&Counters], now_ms: u64) -> Vec<String> {
-        let mut out = String::new();
+        let mut out = Exposition::default();
         percentiles.write(&mut out, shards, Mono(0).plus_ms(now_ms));
 
-        let samples = out.lines().filter(|line| !line.starts_with('#'));
-        samples.map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect()
+        out.samples().iter().map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect()
     }
 
     #[test]

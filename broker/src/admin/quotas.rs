@@ -4,12 +4,12 @@
 //! (`quota_use.rs`).
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::Arc;
 
 use millrace_net::quota::QuotaKind;
 
-use super::metrics::{COUNTER, Family, GAUGE, Label, UserNames, seconds, write_header};
+use super::exposition::Exposition;
+use super::metrics::{COUNTER, Family, GAUGE, UserNames, seconds};
 use crate::metrics::counters::Counters;
 use crate::metrics::quota_use::{QuotaUse, Totals};
 
@@ -65,7 +65,7 @@ pub(super) fn quota_families() -> [(Family, &'static str); 6] {
 }
 
 /// Appends all quota metrics to `out`. Entities that differ only in a hidden user share a series.
-pub(super) fn write(out: &mut String, shards: &[&Counters], users: UserNames) {
+pub(super) fn write(out: &mut Exposition, shards: &[&Counters], users: UserNames) {
     let published: Vec<Arc<QuotaUse>> = shards.iter().map(|shard| shard.quota_use.read()).collect();
     let mut sums = Sums::new();
     for (holder, totals) in published.iter().flat_map(|shard| &shard.holders) {
@@ -89,32 +89,25 @@ pub(super) fn write(out: &mut String, shards: &[&Counters], users: UserNames) {
         (kind == QuotaKind::Mutation).then(|| totals.used.to_string())
     });
 
-    write_header(out, &omitted);
     let omitted_count: usize = published.iter().map(|shard| shard.omitted).sum();
-    let _ = writeln!(out, "{} {omitted_count}", omitted.name);
+    out.scalar(&omitted, omitted_count);
 }
 
 /// Appends one entry of [`quota_families`]. `value_of` returns `None` for a quota type to which
 /// the metric does not apply.
 fn write_family(
-    out: &mut String,
+    out: &mut Exposition,
     metric: &(Family, &str),
     sums: &Sums<'_>,
     value_of: impl Fn(QuotaKind, Totals) -> Option<String>,
 ) {
-    let (family, labels) = metric;
-    write_header(out, family);
+    let (family, label_names) = metric;
+    out.begin(family);
 
     for (&(kind, user, client), totals) in sums {
         let Some(value) = value_of(kind, *totals) else { continue };
-        let user = Label(user);
-        let client = Label(client);
-
-        let _ = write!(out, "{}{{", family.name);
-        if *labels == WITH_TYPE {
-            let _ = write!(out, "type=\"{}\",", type_label(kind));
-        }
-        let _ = writeln!(out, "user=\"{user}\",client_id=\"{client}\"}} {value}");
+        let labels = [("type", type_label(kind)), ("user", user), ("client_id", client)];
+        out.sample(if *label_names == WITH_TYPE { &labels } else { &labels[1..] }, value);
     }
 }
 
@@ -145,10 +138,11 @@ mod tests {
         let holders = [usage("alice", 10), usage("bob", 5)].into_iter().collect();
         assert!(counters.quota_use.publish(Arc::new(QuotaUse { holders, omitted: 0 })));
 
-        let mut out = String::new();
+        let mut out = Exposition::default();
         write(&mut out, &[&counters], UserNames::Hidden);
 
-        let bytes = out.lines().filter(|line| line.starts_with("millrace_quota_bytes_total"));
+        let bytes =
+            out.samples().into_iter().filter(|line| line.starts_with("millrace_quota_bytes_total"));
         assert_eq!(
             bytes.collect::<Vec<_>>(),
             [r#"millrace_quota_bytes_total{type="Fetch",user="",client_id=""} 15"#]
@@ -177,15 +171,14 @@ mod tests {
             shard(vec![(&producer, totals(5)), (&creator, totals(7))], 0),
         ];
 
-        let mut out = String::new();
+        let mut out = Exposition::default();
         write(&mut out, &shards.each_ref().map(AsRef::as_ref), UserNames::Shown);
 
-        let samples: Vec<&str> = out.lines().filter(|line| !line.starts_with('#')).collect();
         let produce = r#"{type="Produce",user="",client_id="a\"b"}"#;
         let request = r#"{type="Request",user="ANONYMOUS",client_id=""}"#;
         let mutation = r#"{type="ControllerMutation",user="ANONYMOUS",client_id="c"}"#;
         assert_eq!(
-            samples,
+            out.samples(),
             [
                 format!("millrace_quota_throttled_total{produce} 2"),
                 format!("millrace_quota_throttled_total{request} 1"),

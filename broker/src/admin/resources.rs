@@ -1,13 +1,13 @@
 //! The metrics of the quorum, brokers, log directories, certificates, shards and topics.
 
 use std::cmp::Reverse;
-use std::fmt::Write;
 use std::sync::Arc;
 
 use millrace_uring::sys;
 
 use super::MetricSources;
-use super::metrics::{COUNTER, Family, GAUGE, Label, seconds, write_header};
+use super::exposition::Exposition;
+use super::metrics::{COUNTER, Family, GAUGE, seconds};
 use crate::config::{setting, topic_config};
 use crate::metrics::cluster::ClusterView;
 use crate::metrics::counters::Counters;
@@ -253,7 +253,7 @@ fn measure_dirs<'a>(setup: &'a Setup, view: &ClusterView, has_stall: bool) -> Ve
 }
 
 /// Appends the metrics to `out`.
-pub(super) fn write(out: &mut String, sources: &MetricSources) {
+pub(super) fn write(out: &mut Exposition, sources: &MetricSources) {
     // Only unit tests have no setup.
     let Some(setup) = &sources.setup else { return };
     let view = &sources.view();
@@ -269,14 +269,12 @@ pub(super) fn write(out: &mut String, sources: &MetricSources) {
 
     let scrape = Scrape { sources, setup, view, dirs, topics, topics_left_out };
     for (metric, (family, label)) in METRICS.iter().zip(resource_families()) {
-        write_header(out, &family);
+        out.begin(&family);
         for (label_value, value) in (metric.samples)(&scrape) {
-            let _ = match label {
-                "" => writeln!(out, "{} {value}", family.name),
-                _ => {
-                    writeln!(out, "{}{{{label}=\"{}\"}} {value}", family.name, Label(&label_value))
-                }
-            };
+            match label {
+                "" => out.sample(&[], value),
+                _ => out.sample(&[(label, &label_value)], value),
+            }
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The metrics of the followers that this node finds slow.
 
-use std::fmt::Write;
 use std::time::Duration;
 
-use super::metrics::{Family, GAUGE, write_header};
+use super::exposition::Exposition;
+use super::metrics::{Family, GAUGE};
 use crate::metrics::counters::Counters;
 
 /// Returns the families in the order in which [`write()`] renders them.
@@ -22,19 +22,19 @@ pub(super) fn slow_follower_families() -> [Family; 2] {
     ]
 }
 
-pub(super) fn write(out: &mut String, shards: &[&Counters]) {
+pub(super) fn write(out: &mut Exposition, shards: &[&Counters]) {
     let followers = shards.first().map_or_default(|shard| shard.slow_followers.read());
     let [duration, delay] = slow_follower_families();
 
-    write_header(out, &duration);
+    out.begin(&duration);
     for follower in followers.iter() {
         let seconds = Duration::from_millis(follower.duration_ms()).as_secs_f64();
-        let _ = writeln!(out, "{}{{follower=\"{}\"}} {seconds}", duration.name, follower.id);
+        out.sample(&[("follower", &follower.id.to_string())], seconds);
     }
 
-    write_header(out, &delay);
+    out.begin(&delay);
     for follower in followers.iter() {
         let seconds = Duration::from_millis(follower.delay_ms).as_secs_f64();
-        let _ = writeln!(out, "{}{{follower=\"{}\"}} {seconds}", delay.name, follower.id);
+        out.sample(&[("follower", &follower.id.to_string())], seconds);
     }
 }

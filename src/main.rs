@@ -467,10 +467,9 @@ fn bind_admin(config: &BrokerConfig) -> Result<Option<Admin>, Box<dyn Error>> {
 
 #[expect(clippy::disallowed_types, reason = "this is the only place that reads a random seed")]
 fn machine() -> Result<Machine, Box<dyn Error>> {
-    let read =
-        |path: &str| std::fs::read_to_string(path).map_or_default(|text| text.trim().to_owned());
-    let boot_id = read("/proc/sys/kernel/random/boot_id").replace('-', "");
-    let host_name = read("/proc/sys/kernel/hostname");
+    let host = millrace_host::Host::here();
+    let boot_id = host.boot_id().unwrap_or_default().replace('-', "");
+    let host_name = host.name().unwrap_or_default();
 
     let mut seed = [0; 8];
     let mut secret = [0; 32];

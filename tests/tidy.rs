@@ -46,7 +46,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
-    ("io/uring", &["millrace-io", "millrace-tcp"]),
+    ("io/uring", &["millrace-host", "millrace-io", "millrace-tcp"]),
     ("net", &["millrace-io", "millrace-wire"]),
     (
         "cli",
@@ -56,6 +56,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-blocks",
             "millrace-client",
             "millrace-engine",
+            "millrace-host",
+            "millrace-host-checks",
             "millrace-io",
             "millrace-mirror",
             "millrace-net",
@@ -89,6 +91,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("net/codegen", &[]),
     ("text/properties", &[]),
     ("net/sasl", &[]),
+    ("io/host", &[]),
     ("io/tcp", &[]),
     ("text", &[]),
     ("net/tls", &["millrace-io", "millrace-text"]),
@@ -131,6 +134,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-broker",
             "millrace-cli",
+            "millrace-host",
             "millrace-replication",
             "millrace-text",
             "millrace-uring",
@@ -145,6 +149,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-client",
             "millrace-engine",
             "millrace-groups",
+            "millrace-host",
+            "millrace-host-checks",
             "millrace-io",
             "millrace-mirror",
             "millrace-net",
@@ -159,7 +165,6 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-tier",
             "millrace-tls",
             "millrace-transactions",
-            "millrace-tuning",
             "millrace-uring",
             "millrace-wire",
         ],
@@ -169,6 +174,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-client",
             "millrace-engine",
+            "millrace-host",
             "millrace-io",
             "millrace-load",
             "millrace-net",
@@ -185,6 +191,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-client",
             "millrace-engine",
+            "millrace-host",
             "millrace-net",
             "millrace-text",
             "millrace-uring",
@@ -192,7 +199,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("deploy", &["millrace-cli"]),
-    ("tuning", &["millrace-io", "millrace-load", "millrace-net", "millrace-uring"]),
+    ("tuning", &["millrace-host", "millrace-host-checks", "millrace-load", "millrace-uring"]),
     (
         "tests/fuzz",
         &[
@@ -210,6 +217,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("tests/skip", &[]),
+    ("tuning/checks", &["millrace-host", "millrace-net", "millrace-uring"]),
     ("tests/world", &["millrace-io", "millrace-tls"]),
     (
         "tests/sim",

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 pub(crate) use disk::DiskLimit;
+use millrace_host::{Hierarchy, Host};
 use millrace_load::meter::tree_of;
-use millrace_uring::cgroup::Hierarchy;
 use serde::{Deserialize, Serialize};
 
 /// The period in which a quota is granted, in µs. It is the default of the kernel and of Kubernetes.
@@ -139,12 +139,9 @@ impl Cgroup {
 
     /// Reads the counters of a [`Self::cpu`] group.
     pub fn usage(&self) -> Result<CpuUsage> {
-        let stat = self.members[0].read("cpu.stat")?;
-        let field = |name: &str| {
-            let value = stat.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            let value = value.and_then(|value| value.parse::<u64>().ok());
-            value.with_context(|| format!("cpu.stat has no {name}"))
-        };
+        let group = Host::at(&self.members[0].path);
+        let field =
+            |name| group.field("cpu.stat", name).with_context(|| format!("cpu.stat has no {name}"));
 
         // In v1, the CPU time may be in a separate `cpuacct` hierarchy, which is the last member.
         let accounting = &self.members[self.members.len() - 1];
@@ -174,7 +171,8 @@ pub fn check_quota(cores: f64) -> Result<f64> {
 }
 
 fn hierarchy_of(controller: &str) -> Result<Hierarchy> {
-    Hierarchy::of(controller)
+    Host::here()
+        .hierarchy(controller)
         .with_context(|| format!("no cgroup filesystem has the {controller} controller"))
 }
 
@@ -250,8 +248,8 @@ mod tests {
         let slice = root.path().join("slice");
         fs::create_dir_all(slice.join("scope")).unwrap();
         fs::write(slice.join("cgroup.subtree_control"), "cpuset cpu\n").unwrap();
-        let mounts = format!("1 0 0:1 / {} rw - cgroup2 cgroup2 rw", root.path().display());
-        let hierarchy = Hierarchy::find("cpu", &mounts, "0::/slice/scope\n").unwrap();
+        let mount = root.path().to_owned();
+        let hierarchy = Hierarchy { is_v2: true, mount, own: slice.join("scope") };
         assert!(
             Member::create(&hierarchy, "memory").unwrap_err().to_string().contains("echo +memory")
         );

@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use indicatif::ProgressBar;
+use millrace_host::Host;
+use millrace_host_checks::Change;
 use millrace_text::units::Unit;
 use millrace_tuning::{
-    Applied, Change, Estimate, Form, Host, JournalError, Plan, Verified, Workload, apply,
-    broker_cost, rollback, verify,
+    Applied, Estimate, Form, JournalError, Plan, Verified, Workload, apply, broker_cost, rollback,
+    verify,
 };
 use serde_json::{Value, json};
 

@@ -13,10 +13,10 @@ mod targets;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use millrace_host::Host;
+use millrace_host_checks::{CONGESTION_CONTROL, Change};
 use serde::{Deserialize, Serialize};
 
-use crate::finding::Change;
-use crate::host::{CONGESTION_CONTROL, Host};
 use crate::journal::file::JournalFile;
 
 /// The kernel adds each new default to this list, and never removes it.

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::finding::{Change, Finding};
+use millrace_host_checks::{Change, Finding};
 
 /// The output format of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,10 +8,10 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
+use millrace_host::Host;
+use millrace_host_checks::Change;
 use millrace_load::stats::{Estimate, estimate, median};
 
-use crate::finding::Change;
-use crate::host::Host;
 use crate::journal::{Applied, apply};
 
 /// The cost of a workload, in milliseconds.

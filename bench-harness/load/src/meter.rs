@@ -1,12 +1,12 @@
 //! Reads the CPU time and memory of a process, and the CPU steal of the machine.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use millrace_host::{Host, MachineTimes, Process, TICK_NS};
 use millrace_uring::sys;
 
 /// The CPU time of a process at one moment.
@@ -32,23 +32,12 @@ impl Reading {
     }
 }
 
-/// A tick of /proc: USER_HZ is 100 on all architectures this runs on.
-const TICK_NS: u64 = 10_000_000;
-/// The number of fields between the name and `utime` in `/proc/PID/stat`.
-const FIELDS_BEFORE_UTIME: usize = 11;
-
 /// Reads a process's CPU time.
 pub fn read(pid: u32) -> Result<Reading> {
     let cpu_ns = sys::process_cpu_ns(pid)
         .with_context(|| format!("cannot read the CPU time of process {pid}"))?;
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-
-    // The name in parentheses may contain spaces, so the fields are counted from its end.
-    let fields = stat.rsplit_once(')').context("stat")?.1;
-    let mut fields = fields.split_whitespace().skip(FIELDS_BEFORE_UTIME).map(str::parse::<u64>);
-    let user = fields.next().context("utime")??;
-    let system = fields.next().context("stime")??;
-    Ok(Reading { cpu_ns, user_ns: user * TICK_NS, system_ns: system * TICK_NS })
+    let stat = Process::of(pid).stat().with_context(|| format!("process {pid} has ended"))?;
+    Ok(Reading { cpu_ns, user_ns: stat.utime * TICK_NS, system_ns: stat.stime * TICK_NS })
 }
 
 /// The memory use of a process, in bytes.
@@ -64,21 +53,15 @@ pub struct Memory {
     pub threads: u64,
 }
 
-/// Returns a counter of `/proc/PID/io`.
-pub fn io_counter(pid: u32, name: &str) -> Option<u64> {
-    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    io.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
-}
-
 /// Reads a process's memory.
 pub fn memory(pid: u32) -> Result<Memory> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let field = |name: &str| field(&status, name);
+    let status = Process::of(pid).status().with_context(|| format!("process {pid} has ended"))?;
+    let bytes = |kib: Option<u64>| kib.unwrap_or(0) << 10;
     Ok(Memory {
-        resident: field("VmRSS:") * 1024,
-        anonymous: field("RssAnon:") * 1024,
-        resident_max: field("VmHWM:") * 1024,
-        threads: field("Threads:"),
+        resident: bytes(status.vmrss),
+        anonymous: bytes(status.rssanon),
+        resident_max: bytes(status.vmhwm),
+        threads: status.threads,
     })
 }
 
@@ -86,55 +69,34 @@ pub fn memory(pid: u32) -> Result<Memory> {
 /// memory and counts each page once, because ZGC keeps the Java heap there and maps it three times.
 /// The kernel walks the page tables for this, which is too slow to repeat during a run.
 pub fn own_memory(pid: u32) -> u64 {
-    let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
-    (field(&rollup, "Pss_Anon:") + field(&rollup, "Pss_Shmem:")) * 1024
-}
-
-/// Returns the number after `name` in a file of /proc, or 0.
-fn field(text: &str, name: &str) -> u64 {
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+    Process::of(pid).proportional_bytes().unwrap_or(0)
 }
 
 /// Returns the ID and the CPU time in ns of each JIT compiler thread of a HotSpot JVM.
 pub fn compiler_threads(pid: u32) -> impl Iterator<Item = (u64, u64)> {
     // The kernel truncates a name such as "C2 CompilerThread0" to 15 bytes.
-    threads_named(pid, " CompilerThre").filter_map(|thread| {
-        Some((thread.file_name()?.to_str()?.parse().ok()?, thread_cpu_ns(&thread).ok()?))
-    })
+    threads_named(pid, " CompilerThre")
+        .filter_map(|(id, thread)| Some((id.into(), thread.times()?.running_ns)))
 }
 
-/// Returns the /proc directory of each thread of a process whose name contains `part`.
-pub fn threads_named(pid: u32, part: &str) -> impl Iterator<Item = PathBuf> {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    threads.map(|thread| thread.path()).filter(move |thread| {
-        std::fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.contains(part))
-    })
-}
-
-/// Returns the CPU time of the thread with this /proc directory. It lags by up to a scheduler tick.
-pub fn thread_cpu_ns(thread: &Path) -> Result<u64> {
-    // The empty name selects the file's first number, which is the time on a CPU.
-    Ok(field(&std::fs::read_to_string(thread.join("schedstat"))?, ""))
+/// Returns the threads of a process whose name contains `part`, with their IDs.
+pub fn threads_named(pid: u32, part: &str) -> impl Iterator<Item = (u32, Process)> {
+    let threads = Process::of(pid).threads().into_iter();
+    threads.filter(move |(_, thread)| thread.name().is_some_and(|name| name.contains(part)))
 }
 
 /// Returns how long the calling thread has been running or waiting for a CPU.
 pub fn own_runnable_ns() -> Result<u64> {
-    let times = std::fs::read_to_string("/proc/thread-self/schedstat")
-        .context("cannot read the scheduler's statistics")?;
-    // The first two fields are the time on a CPU and the time on a run queue.
-    times.split_whitespace().take(2).map(|ns| Ok(ns.parse::<u64>()?)).sum()
+    let times = Process::own_thread().times().context("cannot read the scheduler's statistics")?;
+    Ok(times.running_ns + times.waiting_ns)
 }
 
 /// Returns a process, followed by its descendants.
 pub fn tree_of(root: u32) -> Vec<u32> {
     let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-    for pid in processes() {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // The name in parentheses may hold anything; the state and the parent follow it.
-        let parent = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(1));
-        if let Some(parent) = parent.and_then(|parent| parent.parse().ok()) {
-            children.entry(parent).or_default().push(pid);
+    for pid in Host::here().process_ids() {
+        if let Some(stat) = Process::of(pid).stat() {
+            children.entry(stat.ppid.unsigned_abs()).or_default().push(pid);
         }
     }
 
@@ -147,42 +109,24 @@ pub fn tree_of(root: u32) -> Vec<u32> {
     tree
 }
 
-/// Returns the IDs of all processes.
-pub fn processes() -> BTreeSet<u32> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
-}
-
 /// CPU time of the whole machine at one moment, in ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Machine {
-    total: u64,
-    steal: u64,
-    busy: u64,
-}
+pub struct Machine(MachineTimes);
 
 impl Machine {
     /// Reads the current values.
     pub fn read() -> Result<Self> {
-        let stat = std::fs::read_to_string("/proc/stat")?;
-        let line = stat.lines().next().context("/proc/stat is empty")?;
-        let ticks: Vec<u64> =
-            line.split_whitespace().skip(1).filter_map(|text| text.parse().ok()).collect();
-        // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is
-        // included in user time.
-        let total: u64 = ticks.iter().take(8).sum();
-        let idle: u64 = ticks.iter().skip(3).take(2).sum();
-        Ok(Self { total, steal: ticks.get(7).copied().unwrap_or(0), busy: total - idle })
+        Host::here().machine_times().map(Self).context("cannot read /proc/stat")
     }
 
     /// Returns the percentage of time since `earlier` that the hypervisor gave to other guests.
     pub fn steal_percent_since(self, earlier: Self) -> f64 {
-        percent(self.steal - earlier.steal, self.total - earlier.total)
+        percent(self.0.steal - earlier.0.steal, self.0.total - earlier.0.total)
     }
 
     /// Returns the percentage of time since `earlier` that was not idle.
     pub fn busy_percent_since(self, earlier: Self) -> f64 {
-        percent(self.busy - earlier.busy, self.total - earlier.total)
+        percent(self.0.busy - earlier.0.busy, self.0.total - earlier.0.total)
     }
 }
 
@@ -233,12 +177,10 @@ const ATTACH_TIME: Duration = Duration::from_millis(300);
 
 /// Describes the machine's CPUs, memory and kernel in one line.
 pub fn machine_line() -> String {
-    let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = cpu.lines().find_map(|line| line.strip_prefix("model name"));
-    let model = model.map_or("unknown processor", |line| line.trim_start_matches([' ', '\t', ':']));
+    let host = Host::here();
+    let model = host.cpu_model().unwrap_or_else(|| "unknown processor".to_owned());
     let count = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let kib = field(&memory, "MemTotal:");
-    format!("{count} x {model}, {} GiB, Linux {}", kib >> 20, kernel.trim())
+    let kernel = host.kernel_release().unwrap_or_default();
+    let gib = host.installed_memory().unwrap_or(0) >> 30;
+    format!("{count} x {model}, {gib} GiB, Linux {kernel}")
 }

@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hdrhistogram::Histogram;
+use millrace_host::ThreadTimes;
 use millrace_load::meter::Machine;
 use millrace_load::plan::schedule::Arrivals;
 use millrace_load::plan::{Pace, Plan};
@@ -16,7 +17,7 @@ use super::bottleneck::{Bottleneck, Load};
 use super::gauge::Gauge;
 use super::host::Host;
 use super::protocol::without_login;
-use super::recorder::{Bucket, Counts, SECOND_NS, ThreadTimes, histogram};
+use super::recorder::{Bucket, Counts, SECOND_NS, histogram};
 use super::result::{Integrity, Latency, Process, Progress, Rates, RunResult, Second};
 use super::verdict::QUOTA_SHARE;
 use super::watch::{ResourceUse, Watch};
@@ -176,8 +177,8 @@ impl Collector {
         if bucket.second as f64 >= self.warmup_s {
             let times =
                 self.threads.entry(bucket.thread).or_default().entry(bucket.second).or_default();
-            times.cpu_ns += bucket.counts.cpu_ns;
-            times.waited_ns += bucket.counts.waited_ns;
+            times.running_ns += bucket.counts.cpu_ns;
+            times.waiting_ns += bucket.counts.waited_ns;
         }
 
         match self.open.get_mut(&bucket.second) {
@@ -345,8 +346,8 @@ impl Collector {
             lateness: Latency::of(&self.lateness),
             process: watch.map(|watch| self.process(watch, calls)),
             integrity: Integrity::default(),
-            generator_busy: highest_thread_percent(|times| times.cpu_ns),
-            generator_waited: highest_thread_percent(|times| times.waited_ns),
+            generator_busy: highest_thread_percent(|times| times.running_ns),
+            generator_waited: highest_thread_percent(|times| times.waiting_ns),
             verdicts: Vec::new(),
             events: Vec::new(),
             errors: self.errors,

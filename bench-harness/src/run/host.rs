@@ -1,7 +1,5 @@
 //! The properties of the machine that affect benchmark results.
 
-use std::path::Path;
-
 use millrace_load::meter;
 use millrace_text::version;
 use serde::{Deserialize, Serialize};
@@ -13,14 +11,13 @@ pub struct Host(pub Vec<(String, String)>);
 impl Host {
     /// Describes this machine.
     pub fn read() -> Self {
-        let text = |path: &str| {
-            std::fs::read_to_string(path).ok().map_or_default(|text| text.trim().to_owned())
-        };
+        let host = millrace_host::Host::here();
+        let text = |path| host.text(path).unwrap_or_default();
         let governor = text("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
         let lines = [
             ("machine", meter::machine_line()),
-            ("host", text("/proc/sys/kernel/hostname")),
-            ("virtual machine", virtual_machine().to_owned()),
+            ("host", host.name().unwrap_or_default()),
+            ("virtual machine", virtual_machine(&host).to_owned()),
             ("frequency governor", governor),
             ("load before the run", text("/proc/loadavg")),
             ("congestion control", text("/proc/sys/net/ipv4/tcp_congestion_control")),
@@ -34,14 +31,10 @@ impl Host {
     }
 }
 
-fn virtual_machine() -> &'static str {
-    let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let flags = cpu.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
-    let is_guest = flags.split_whitespace().any(|flag| flag == "hypervisor");
-    if is_guest || Path::new("/proc/xen").exists() {
-        return "yes";
+fn virtual_machine(host: &millrace_host::Host) -> &'static str {
+    match (host.has_hypervisor(), host.has("/proc/xen")) {
+        (Some(true), _) | (_, true) => "yes",
+        (Some(false), false) => "no",
+        (None, false) => "unknown",
     }
-
-    // ARM64 has no CPU flag for a hypervisor.
-    if flags.is_empty() { "unknown" } else { "no" }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 
 use hdrhistogram::Histogram;
+use millrace_host::{Process, ThreadTimes};
 
 /// The number of nanoseconds in a second.
 pub const SECOND_NS: u64 = 1_000_000_000;
@@ -193,8 +194,8 @@ impl Recorder {
     /// Sends the current bucket to the collector, and starts the one for `second`.
     fn send(&mut self, second: u64) {
         let used = thread_times();
-        self.bucket.counts.cpu_ns += used.cpu_ns.saturating_sub(self.used.cpu_ns);
-        self.bucket.counts.waited_ns += used.waited_ns.saturating_sub(self.used.waited_ns);
+        self.bucket.counts.cpu_ns += used.running_ns.saturating_sub(self.used.running_ns);
+        self.bucket.counts.waited_ns += used.waiting_ns.saturating_sub(self.used.waiting_ns);
         self.used = used;
 
         let next = Bucket::new(self.bucket.thread, second);
@@ -210,16 +211,7 @@ impl Recorder {
     }
 }
 
-/// How long a thread has run, and how long it has waited for a CPU.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ThreadTimes {
-    pub(super) cpu_ns: u64,
-    pub(super) waited_ns: u64,
-}
-
 /// Returns the times of the calling thread, or zeros if the kernel does not report them.
 fn thread_times() -> ThreadTimes {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let mut fields = text.split_whitespace().map(|field| field.parse().unwrap_or(0));
-    ThreadTimes { cpu_ns: fields.next().unwrap_or(0), waited_ns: fields.next().unwrap_or(0) }
+    Process::own_thread().times().unwrap_or_default()
 }

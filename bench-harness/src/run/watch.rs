@@ -1,11 +1,11 @@
 //! Monitors the resource use of the target's processes, if they run on this machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _};
-use std::path::Path;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::sync::Arc;
 
-use millrace_load::meter::{self, SyscallCounter, processes, tree_of};
+use millrace_host::{Host, Process};
+use millrace_load::meter::{self, SyscallCounter, tree_of};
 use millrace_uring::sys;
 use serde::{Deserialize, Serialize};
 
@@ -62,8 +62,7 @@ impl Watch {
         let addr = address.split(',').next()?.trim().to_socket_addrs().ok()?.next()?;
         // Only an address of this machine can be bound.
         TcpListener::bind(SocketAddr::new(addr.ip(), 0)).ok()?;
-        let inode = listening_inode(addr)?;
-        owner_of(&inode).map(Self::process)
+        Host::here().listener_at(addr).map(Self::process)
     }
 
     /// Monitors the processes that listen on `addresses`, if all of them are found.
@@ -102,8 +101,7 @@ impl Watch {
 
     /// Returns the command name of the process, after the number of nodes if there are several.
     pub fn name(&self) -> String {
-        let name = std::fs::read_to_string(format!("/proc/{}/comm", self.root));
-        let name = name.map_or_else(|_| self.root.to_string(), |name| name.trim().to_owned());
+        let name = Process::of(self.root).name().unwrap_or_else(|| self.root.to_string());
         if self.peers.is_empty() { name } else { format!("{} x {name}", self.peers.len() + 1) }
     }
 
@@ -129,65 +127,8 @@ impl Watch {
 
 /// Returns the ID and the CPU time of each thread of a process.
 pub(crate) fn threads_of(pid: u32) -> impl Iterator<Item = (usize, u64)> {
-    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    tasks.filter_map(|task| {
-        let stat = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
-        Some((task.file_name().to_str()?.parse().ok()?, stat.split(' ').next()?.parse().ok()?))
-    })
-}
-
-/// Returns the inode of the socket that listens at an address.
-fn listening_inode(addr: SocketAddr) -> Option<String> {
-    const LISTENS: &str = "0A";
-    let port = format!("{:04X}", addr.port());
-    let mut wildcard = None;
-
-    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        let text = std::fs::read_to_string(table).unwrap_or_default();
-        for line in text.lines().skip(1) {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
-                continue;
-            };
-            let Some((host, local_port)) = local.rsplit_once(':') else { continue };
-            if state != LISTENS || local_port != port {
-                continue;
-            }
-
-            if host == hex_of(addr.ip()) {
-                return Some(inode.to_owned());
-            }
-            // This is the wildcard address, or an IPv4-mapped address in the IPv6 table.
-            if host.chars().all(|digit| digit == '0') || host.ends_with(&hex_of(addr.ip())) {
-                wildcard = Some(inode.to_owned());
-            }
-        }
-    }
-    wildcard
-}
-
-/// Formats an address as /proc/net does, in words of native byte order.
-fn hex_of(ip: IpAddr) -> String {
-    let word = |word: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(word));
-    match ip {
-        IpAddr::V4(ip) => word(ip.octets()),
-        IpAddr::V6(ip) => {
-            let octets = ip.octets();
-            let (words, _) = octets.as_chunks::<4>();
-            words.iter().copied().map(word).collect()
-        }
-    }
-}
-
-/// Returns the ID of a process that has the socket with this inode open.
-fn owner_of(inode: &str) -> Option<u32> {
-    let wanted = format!("socket:[{inode}]");
-    processes().into_iter().find(|pid| {
-        let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        files
-            .filter_map(|file| std::fs::read_link(file.path()).ok())
-            .any(|target| target == Path::new(&wanted))
-    })
+    let threads = Process::of(pid).threads().into_iter();
+    threads.filter_map(|(id, thread)| Some((id as usize, thread.times()?.running_ns)))
 }
 
 #[cfg(test)]

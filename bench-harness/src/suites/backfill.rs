@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use indicatif::ProgressBar;
+use millrace_host::Process;
 use millrace_load::client::Client;
 use millrace_load::generator::{
     self, BatchShape, Connected, Consume, FetchPlan, FetchShape, Leader, Outcome, Pace,
     ProducePlan, ProduceShape, RunOptions, build_batch,
 };
-use millrace_load::meter;
 use millrace_load::stats::{median_by, paired_ratio};
 use millrace_uring::sys;
 
@@ -186,7 +186,9 @@ pub(super) fn measure(
     let mut connected = Connected::open(&Leader::of_all(server.addr(), 1), &plan, run.connections)?;
 
     let disk_bytes = || {
-        meter::io_counter(server.pid(), "read_bytes")
+        Process::of(server.pid())
+            .io()
+            .map(|io| io.read_bytes)
             .context("cannot count the server's disk reads")
     };
     let before = disk_bytes()?;

@@ -9,11 +9,11 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use indicatif::ProgressBar;
+use millrace_host::Process;
 use millrace_load::client::Client;
 use millrace_load::generator::{
     self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions,
 };
-use millrace_load::meter;
 use millrace_load::stats::{median_by, paired_ratio};
 use millrace_uring::sys;
 
@@ -243,7 +243,7 @@ fn syncs(server: &Server) -> Option<f64> {
     if !server.spec().is_baseline() {
         return server.metrics().get("millrace_driver_syncs_total").copied();
     }
-    meter::io_counter(server.pid(), "syscw").map(|count| count as f64)
+    Process::of(server.pid()).io().map(|io| io.syscw as f64)
 }
 
 /// Formats one case on one server. Its latency or throughput is compared with `against`, and its

@@ -5,12 +5,12 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use millrace_tuning::{Finding, Grade, check_here};
+use millrace_host::{Host, Process};
+use millrace_host_checks::{Finding, Grade, check_here};
 use millrace_uring::sys;
 use serde_json::{Value, json};
 
 use super::MetricSources;
-use crate::metrics::host::number_after;
 use crate::metrics::topics::totals;
 
 pub(super) const PAGE: &str = concat!(
@@ -58,18 +58,16 @@ pub(super) fn storage(sources: &MetricSources) -> String {
         })
     });
 
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    let memory = read("/proc/meminfo");
-    let io = read("/proc/self/io");
-    let bytes = |name| number_after(&memory, name).map(|kib| kib << 10);
+    let memory = Host::here().meminfo();
+    let io = Process::own().io();
 
     text(&json!({
         "log_dirs": log_dirs.collect::<Value>(),
-        "cached_bytes": bytes("Cached:"),
-        "dirty_bytes": bytes("Dirty:"),
-        "writeback_bytes": bytes("Writeback:"),
-        "read_bytes": number_after(&io, "read_bytes:"),
-        "written_bytes": number_after(&io, "write_bytes:"),
+        "cached_bytes": memory.as_ref().map(|memory| memory.cached),
+        "dirty_bytes": memory.as_ref().map(|memory| memory.dirty),
+        "writeback_bytes": memory.as_ref().map(|memory| memory.writeback),
+        "read_bytes": io.map(|io| io.read_bytes),
+        "written_bytes": io.map(|io| io.write_bytes),
     }))
 }
 

@@ -1,10 +1,11 @@
-//! Builds the report of the tuner's checks, for this node's directories and limits.
+//! Builds the report of the host's checks, for this node's directories and limits.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use millrace_host::{Host, Process};
+use millrace_host_checks::{LocatedFinding, check_directories};
 use millrace_net::messages::api_versions::HostReport;
-use millrace_tuning::{Host, LocatedFinding, check_directories};
 
 use crate::setup::Setup;
 
@@ -26,14 +27,9 @@ pub(super) fn own_memory_bytes() -> Option<u64> {
         return None;
     }
 
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let parts = ["RssAnon:", "RssShmem:", "VmSwap:"].map(|name| number_after(&status, name));
+    let status = Process::own().status()?;
+    let parts = [status.rssanon, status.rssshmem, status.vmswap];
     Some(parts.into_iter().flatten().sum::<u64>() << 10)
-}
-
-/// Returns the number after `name` on the first line that starts with `name`.
-pub(crate) fn number_after(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
 /// Returns the absolute paths of the log directories, and then of a separate metadata directory.

@@ -5,10 +5,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_host::{Disk, Host, Process};
 use millrace_net::messages::api_versions::{
     ConnectionUsage, DiskUsage, ShardUsage, ShortageUsage, TopicUsage, UsageReport,
 };
-use millrace_tuning::{Host, disk_activity, thread_times};
 use millrace_uring::sys;
 use millrace_wire::Uuid;
 
@@ -37,12 +37,14 @@ pub(super) fn report(setup: &Setup, shards: &[&Counters]) -> UsageReport {
     });
 
     let host = Host::here();
-    let threads = thread_times(&host, SHARD_THREAD).into_iter().map(|times| ShardUsage {
+    let mut threads = Process::own().threads();
+    threads.retain(|(_, thread)| thread.name().as_deref() == Some(SHARD_THREAD));
+    let threads = threads.iter().filter_map(|(_, thread)| thread.times()).map(|times| ShardUsage {
         running_ns: signed(times.running_ns),
         waiting_ns: signed(times.waiting_ns),
     });
     let disks = host::directories(setup).into_iter().filter_map(|directory| {
-        let activity = disk_activity(&host, &directory)?;
+        let activity = Disk::of(&host, &directory.canonicalize().ok()?)?.activity(&host)?;
         Some(DiskUsage {
             directory: directory.display().to_string(),
             busy_ms: signed(activity.busy_ms),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
+use millrace_host::Host;
 use millrace_io::Mono;
-use millrace_tuning::{Host, cpu_quota};
 use millrace_uring::{ShardMonitor, sys};
 use tracing::info;
 
@@ -16,7 +16,7 @@ use crate::logging::target;
 use crate::setup::Setup;
 use crate::shared::saturation::CpuSample;
 
-/// The interval between two samples. The kernel counts idle time in units of [`TICK_NS`].
+/// The interval between two samples. The kernel counts idle time in units of 10 ms.
 const INTERVAL_MS: u64 = 100;
 /// The interval after one in which the shards have used less than one over [`QUIET_PARTS`] of a CPU.
 const QUIET_INTERVAL_MS: u64 = 500;
@@ -26,8 +26,6 @@ const CONFIRMED_MS: u64 = 1_000;
 /// A saturation is logged once it has lasted for [`LOGGED_FROM_MS`], at most once in this time.
 const LOG_INTERVAL_MS: u64 = 600_000;
 const LOGGED_FROM_MS: u64 = 5_000;
-/// The unit of `/proc/stat`, which is `USER_HZ`. Source: proc_stat(5).
-const TICK_NS: u64 = 10_000_000;
 
 /// The totals at one moment.
 struct Totals {
@@ -43,12 +41,12 @@ impl Totals {
     /// Returns `None` once a shard's thread has exited.
     fn read(shards: &[ShardMonitor], reads_idle_time: bool) -> Option<Self> {
         let cpus = sys::allowed_cpus();
-        let stat = if reads_idle_time { std::fs::read_to_string("/proc/stat").ok() } else { None };
+        let idle_ns = if reads_idle_time { Host::here().idle_ns(&cpus) } else { None };
         Some(Self {
             at: sys::mono(),
             process_ns: sys::process_cpu_ns(0).unwrap_or(0),
             shards_ns: shards.iter().map(ShardMonitor::cpu_ns).collect::<Option<_>>()?,
-            idle_ns: stat.and_then(|stat| idle_ns(&stat, &cpus)),
+            idle_ns,
             cpus,
         })
     }
@@ -77,26 +75,10 @@ impl Totals {
     }
 }
 
-/// Returns the total idle time of `cpus` from the content of `/proc/stat`. Returns `None` unless that
-/// has advancing times for all of them, which a container's emulated file may lack.
-fn idle_ns(stat: &str, cpus: &[usize]) -> Option<u64> {
-    let of_line = |line: &str| {
-        let (cpu, times) = line.strip_prefix("cpu")?.split_once(' ')?;
-        cpus.binary_search(&cpu.parse().ok()?).ok()?;
-        // The fourth and the fifth time are `idle` and `iowait`.
-        let ticks = times.split(' ').skip(3).take(2).map(|ticks| ticks.parse::<u64>().ok());
-        ticks.sum::<Option<u64>>()
-    };
-
-    let ticks: Vec<u64> = stat.lines().filter_map(of_line).collect();
-    let total: u64 = ticks.iter().sum();
-    (ticks.len() == cpus.len() && total > 0).then(|| total.wrapping_mul(TICK_NS))
-}
-
 /// Returns the CPU time that the process may use. `cpus` is that in whole CPUs, which rounds a quota.
 #[expect(clippy::cast_possible_truncation, reason = "a quota is far below the maximum")]
 fn usable_millicpus(host: &Host, cpus: usize) -> u64 {
-    cpu_quota(host).map_or(cpus as u64 * 1_000, |quota| (quota * 1_000.0) as u64).max(1)
+    host.cpu_quota().map_or(cpus as u64 * 1_000, |quota| (quota * 1_000.0) as u64).max(1)
 }
 
 /// Starts the thread, which ends with the shards. `cpus` is the number of CPUs whose time the process
@@ -156,19 +138,5 @@ fn run(setup: &Setup, shards: &[ShardMonitor], usable_millicpus: u64) {
                  together; see millrace.coalesce.max.ms"
             );
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn idle_time_covers_exactly_the_allowed_cpus() {
-        let stat = "cpu  9 9 9 900 90 9\ncpu0 1 2 3 400 10 6\ncpu1 1 2 3 300 20 6\n\
-                    cpu10 1 2 3 200 60 6\nintr 1 2 3 4 5\n";
-        assert_eq!(idle_ns(stat, &[0, 10]), Some(670 * TICK_NS));
-        assert_eq!(idle_ns(stat, &[1, 2]), None);
-        assert_eq!(idle_ns("cpu0 0 0 0 0 0 0\n", &[0]), None, "gVisor reports only zeros");
     }
 }

@@ -6,7 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use millrace_engine::validate::DECOMPRESSED_BYTES_MAX;
-use millrace_tuning::{Host, Topology, shard_count};
+use millrace_host::{Host, Topology};
+use millrace_io::ticket::SHARDS_MAX;
 use millrace_uring::sys;
 
 use crate::config::Loaded;
@@ -15,9 +16,18 @@ use crate::config::Loaded;
 /// 0 means one less than the number of CPUs.
 pub(super) fn shards_of(loaded: &Loaded, cpus: usize) -> u16 {
     if loaded.config.shards.is_none() && loaded.statics.get("millrace.shards").is_none() {
-        return Topology::here().default_shards(cpus);
+        return Topology::read(&Host::here(), &sys::allowed_cpus()).default_shards(cpus);
     }
     shard_count(loaded.config.shards, cpus)
+}
+
+/// Returns the requested number of shards, or else one less than the number of CPUs.
+///
+/// The last CPU is left to the kernel's network stack, writeback, compaction and other programs. On two
+/// CPUs, a second shard slowed down a broker whose clients ran on the same machine.
+fn shard_count(requested: Option<u16>, cpus: usize) -> u16 {
+    let fitting = u16::try_from(cpus.saturating_sub(1)).unwrap_or(SHARDS_MAX);
+    requested.unwrap_or(fitting).clamp(1, SHARDS_MAX)
 }
 
 /// The file helper threads of each log directory: two for each shard and two more. Half of them may do
@@ -105,6 +115,13 @@ fn is_in_container() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_count_leaves_one_cpu_free() {
+        let counts = [1, 2, 3, 16].map(|cpus| shard_count(None, cpus));
+        assert_eq!(counts, [1, 1, 2, 15]);
+        assert_eq!(shard_count(Some(4), 2), 4, "as many as were requested");
+    }
 
     #[test]
     fn helper_threads_grow_with_shards_up_to_a_total() {

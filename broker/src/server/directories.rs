@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
+use millrace_host_checks::{PROBE_FILE, Probe};
 use millrace_quorum::METADATA_DIRECTORY;
 use millrace_quorum::snapshot::BOOTSTRAP_FILE;
-use millrace_tuning::{PROBE_FILE, Probe};
 use millrace_uring::{
     DirectoryLock, LOCK_FILE, keeps_reservations, lock_directory, probe_append, set_append_method,
     sys,

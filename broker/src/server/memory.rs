@@ -1,6 +1,6 @@
 //! Finds the node's memory limit at startup.
 
-use millrace_uring::cgroup;
+use millrace_host::Host;
 use tracing::{info, warn};
 
 use crate::config::{Loaded, View, setting, tier};
@@ -17,7 +17,7 @@ pub(super) fn budgets(loaded: &Loaded, shards: u16) -> Memory {
     let view = View::of(&loaded.statics);
     let configured = |name| usize::try_from(view.number(name)).ok().filter(|bytes| *bytes > 0);
 
-    let available = cgroup::memory_limit().and_then(|bytes| usize::try_from(bytes).ok());
+    let available = Host::here().usable_memory().and_then(|bytes| usize::try_from(bytes).ok());
     let limits = configured(setting!("millrace.memory.bytes")).into_iter().chain(available);
     let limit_bytes = limits.min().unwrap_or(LIMIT_BYTES_FALLBACK);
     info!(target: target::SERVER, "buffers are sized for {} MiB of memory", limit_bytes >> 20);
@@ -46,8 +46,8 @@ pub(super) fn budgets(loaded: &Loaded, shards: u16) -> Memory {
 }
 
 fn autotuned_receive_bytes() -> usize {
-    let sizes = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_rmem").unwrap_or_default();
+    let sizes = Host::here().numbers("/proc/sys/net/ipv4/tcp_rmem");
     // The file has the minimum, the default and the maximum.
-    let largest = sizes.split_whitespace().nth(2).and_then(|bytes| bytes.parse().ok());
+    let largest = sizes.get(2).and_then(|bytes| usize::try_from(*bytes).ok());
     largest.unwrap_or(AUTOTUNED_BYTES_FALLBACK)
 }

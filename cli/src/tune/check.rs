@@ -1,7 +1,7 @@
 //! `millrace tune check` prints the findings of this host, or those of a cluster's running nodes.
 
+use millrace_host_checks::{Grade, LocatedFinding};
 use millrace_net::messages::api_versions::{HostCheckReport, NodeReport};
-use millrace_tuning::{Grade, LocatedFinding};
 use serde_json::json;
 
 use super::target::Target;

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+use millrace_host_checks::{DiskSpeed, MachineSpeed, PROBE_FILE, Probe};
 use millrace_net::messages::api_versions::ApiVersionsRequest;
-use millrace_tuning::{DiskSpeed, MachineSpeed, PROBE_FILE, PROBE_STEPS, Probe};
+use millrace_tuning::{PROBE_STEPS, take_probe};
 use millrace_uring::sys::mono;
 use serde_json::{Value, json};
 
@@ -40,7 +41,7 @@ pub(super) fn run(
     for directory in directories {
         let path = directory.display();
         let bar = ProgressBar::new(PROBE_STEPS);
-        let taken = Probe::take(directory, Duration::from_secs(seconds), || bar.inc(1));
+        let taken = take_probe(directory, Duration::from_secs(seconds), || bar.inc(1));
         bar.finish_and_clear();
         let probe = taken.map_err(|error| CliError::refused(format!("{path}: {error:#}")))?;
 

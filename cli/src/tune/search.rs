@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use millrace_host::{Host, Topology};
 use millrace_text::units::Unit;
 use millrace_tuning::{
     Estimate, Graded, Knob, SearchResult, Workload, broker_cost, cost_over_defaults, grade, search,
@@ -13,7 +14,6 @@ use millrace_tuning::{
 use crate::error::CliError;
 use crate::output;
 use millrace_properties::decode::decode;
-use millrace_tuning::Topology;
 
 /// These values of the producer's `batch.size` are tried, starting at Kafka's default.
 const BATCHES: [u32; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
@@ -54,13 +54,7 @@ pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), C
     };
     let compare = |settings: &[String]| {
         report(settings);
-        cost_over_defaults(
-            &program,
-            directory,
-            settings,
-            workload,
-            Topology::here().default_shards(cpus()),
-        )
+        cost_over_defaults(&program, directory, settings, workload, default_shards())
     };
 
     let result = search(&knobs(), compare).map_err(|error| failed(&error))?;
@@ -128,7 +122,7 @@ fn cpus() -> usize {
 
 /// Returns the settings to try. None of them changes the broker's guarantees.
 fn knobs() -> Vec<Knob> {
-    let by_default = usize::from(Topology::here().default_shards(cpus()));
+    let by_default = usize::from(default_shards());
     let shards =
         [1, 2, 4, 8, 16].into_iter().filter(|count| *count <= cpus() && *count != by_default);
     let knob = |name, values: &[&str]| Knob {
@@ -180,6 +174,10 @@ fn fragment(result: &SearchResult, batches: &[(u32, f64)], workload: Workload) -
         );
     }
     text
+}
+
+fn default_shards() -> u16 {
+    Topology::read(&Host::here(), &millrace_uring::sys::allowed_cpus()).default_shards(cpus())
 }
 
 #[cfg(test)]

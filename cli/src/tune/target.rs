@@ -3,10 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use millrace_host::Host;
+use millrace_host_checks::{LocatedFinding, check_directories, existing_ancestor};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_properties::decode::decode;
 use millrace_properties::{parse, split_list};
-use millrace_tuning::{Host, LocatedFinding, Plan, check_directories, existing_ancestor};
+use millrace_tuning::Plan;
+use millrace_uring::LOCK_FILE;
 
 use crate::connection::{Connection, variable};
 use crate::error::CliError;
@@ -62,7 +65,8 @@ impl Target {
             vec![self.data_dir.clone()]
         };
 
-        let pid = directories.iter().find_map(|directory| host.broker_of(directory));
+        // `/proc/locks` would not name the broker, because the lock belongs to the open file.
+        let pid = directories.iter().find_map(|dir| host.opener_of(&dir.join(LOCK_FILE)));
         Ok(LocalBroker { directories, pid })
     }
 }

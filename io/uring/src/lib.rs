@@ -22,7 +22,6 @@ mod allocator;
 mod append_method;
 mod append_probe;
 mod background;
-pub mod cgroup;
 mod clock;
 mod config;
 mod connect;

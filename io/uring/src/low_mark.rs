@@ -9,6 +9,7 @@
 
 use std::os::fd::BorrowedFd;
 
+use millrace_host::Host;
 use millrace_io::SocketLimit;
 
 use crate::config::DriverConfig;
@@ -32,8 +33,7 @@ impl LowMark {
         // compensate.
         let quarter = config.socket_receive_buffer_bytes.map(|bytes| bytes as usize / 4);
         let bytes_max = quarter.unwrap_or(BYTES_MAX).min(BYTES_MAX);
-        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        let bytes_max = if is_reliable(&release) { bytes_max } else { 1 };
+        let bytes_max = if is_reliable(Host::here().kernel_version()) { bytes_max } else { 1 };
         Self { bytes: 1, bytes_max, unlimited_bytes_max: bytes_max }
     }
 
@@ -77,9 +77,8 @@ impl LowMark {
 
 /// Returns whether the kernel is Linux 5.10 or later. In older kernels, a socket whose window
 /// closed below its mark might never become readable (`tcp_epollin_ready`).
-fn is_reliable(release: &str) -> bool {
-    let mut numbers = release.split('.').map_while(|part| part.parse::<u32>().ok());
-    numbers.next().zip(numbers.next()).is_some_and(|version| version >= (5, 10))
+fn is_reliable(kernel_version: Option<(u32, u32)>) -> bool {
+    kernel_version >= Some((5, 10))
 }
 
 /// The smallest useful mark. Less data arrives in one or two packets and does not justify the
@@ -94,7 +93,7 @@ mod tests {
 
     #[test]
     fn old_kernels_and_unknown_ones_wake_for_each_packet() {
-        let releases = ["4.18.0-553.el8_10.x86_64", "5.4.0-150", "", "5.10.0-33", "7.3.0\n"];
-        assert_eq!(releases.map(is_reliable), [false, false, false, true, true]);
+        let versions = [Some((4, 18)), Some((5, 4)), None, Some((5, 10)), Some((7, 3))];
+        assert_eq!(versions.map(is_reliable), [false, false, false, true, true]);
     }
 }

@@ -24,7 +24,7 @@ pub(crate) use process::{
 pub use process::{
     Usage, allowed_cpus, become_idle, become_realtime, block_stop_signals, confine_thread,
     ignore_broken_pipes, is_hangup_ignored, online_cpus, page_bytes, pin_thread, process_cpu_ns,
-    resident_bytes, resume, suspend, unblock_stop_signals, usage, wait_stop_signal,
+    resume, suspend, unblock_stop_signals, usage, wait_stop_signal,
 };
 pub use socket::{
     More, accept, can_enlarge_receive_buffers, listen, no_delay_everywhere, receive_append,

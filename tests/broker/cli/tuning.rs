@@ -97,7 +97,10 @@ fn the_checks_use_the_directories_and_the_limits_of_the_running_broker() {
     let broker = CliBroker::start();
     broker.wait_ready();
     let directory = broker.data.path().to_str().unwrap();
-    let pid = millrace_tuning::Host::here().broker_of(broker.data.path()).unwrap().to_string();
+    let pid = millrace_host::Host::here()
+        .opener_of(&broker.data.path().join(millrace_uring::LOCK_FILE))
+        .unwrap()
+        .to_string();
     let limited = Command::new("prlimit").args(["--pid", &pid, "--nofile=777:777"]).status();
     assert!(limited.unwrap().success());
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::host::Host;
+use millrace_host::Host;
 
 /// The files that the checks propose, other than sysctls and block queues. `*` is one name.
 const FILES: &[&str] = &[

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use glommio::io::{DmaFile, OpenOptions};
 use glommio::{ExecutorJoinHandle, GlommioError, LocalExecutorBuilder, Placement, spawn_local};
+use millrace_host_checks::DiskSpeed;
 use millrace_load::rng::Rng;
 use millrace_load::stats::median;
-use serde::{Deserialize, Serialize};
 
 /// Streams write and read pieces of this size.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -30,19 +30,6 @@ const FILE_BYTES_MIN: u64 = 16 << 20;
 pub(super) const STEPS: u64 = 2 + DEPTHS.len() as u64 + 1;
 /// A measurement of at least this duration uses the largest file.
 const FULL_FILE_MS: u64 = 5_000;
-
-/// The measured performance of a disk.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DiskSpeed {
-    /// The sequential write rate in bytes per second, including the final fsync.
-    pub write: f64,
-    /// The sequential read rate in bytes per second.
-    pub read: f64,
-    /// The random 4 KiB reads per second at each queue depth.
-    pub reads: Vec<(u64, f64)>,
-    /// The time of a 4 KiB write and its fsync, in µs.
-    pub sync_us: f64,
-}
 
 /// Measures the disk with a temporary file in `directory`.
 pub(super) fn measure(

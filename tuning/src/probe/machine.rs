@@ -6,26 +6,13 @@ use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 use crc_fast::CrcAlgorithm::Crc32Iscsi;
+use millrace_host_checks::MachineSpeed;
 use millrace_load::stats::median;
-use serde::{Deserialize, Serialize};
 
 /// The size of the memory to allocate, copy and checksum. It exceeds the CPU's caches.
 const BYTES: usize = 64 << 20;
 const ROUNDS: usize = 5;
 const WAKE_UPS: usize = 2_000;
-
-/// The measured performance of memory and CPUs.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MachineSpeed {
-    /// The rate at which the kernel allocates and zeroes memory, in bytes per second.
-    pub new_pages: f64,
-    /// The memory copy rate in bytes per second.
-    pub copy: f64,
-    /// The CRC-32C rate in bytes per second.
-    pub checksum: f64,
-    /// The time from sending a byte to another thread until that thread runs, in µs.
-    pub wake_up_us: f64,
-}
 
 /// Measures page faults, copying and CRC-32C in bytes per second, and the time to wake a thread.
 pub(super) fn measure() -> MachineSpeed {

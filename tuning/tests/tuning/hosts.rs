@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use millrace_tuning::{
-    Change, Finding, Form, Grade, Host, Kernel, Plan, Space, apply, check, rollback,
-};
+use millrace_host::Host;
+use millrace_host_checks::{Change, Finding, Grade, Kernel, Space, check};
+use millrace_tuning::{Form, Plan, apply, rollback};
 use tempfile::TempDir;
 
 const GOOD: &[(&str, &str)] = &[
@@ -15,12 +15,13 @@ const GOOD: &[(&str, &str)] = &[
     ("/proc/self/status", "Name:\tmillrace\nSeccomp:\t0\n"),
     (
         "/proc/self/limits",
-        "Max open files            1024                 1048576              files\n",
+        "Max open files  1024 1048576 files\nMax locked memory  8388608 8388608 bytes\n",
     ),
     (
         "/proc/self/mountinfo",
         "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
-         30 22 259:3 / /var/lib/millrace rw,noatime - xfs /dev/nvme0n1p3 rw,lazytime,attr2\n",
+         30 22 259:3 / /var/lib/millrace rw,noatime - xfs /dev/nvme0n1p3 rw,lazytime,attr2\n\
+         31 22 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n",
     ),
     ("/sys/dev/block/259:3/queue/scheduler", "[none] mq-deadline bfq\n"),
     ("/sys/dev/block/259:3/queue/read_ahead_kb", "128\n"),
@@ -49,14 +50,34 @@ const GOOD: &[(&str, &str)] = &[
     ("/sys/fs/cgroup/system.slice/millrace.service/memory.max", "max\n"),
 ];
 
+/// These files need all their lines. They start as this machine's, and a test replaces some lines.
+const TABLES: [&str; 3] = ["/proc/meminfo", "/proc/self/limits", "/proc/self/status"];
+
+/// Returns the name at the start of a line of such a file.
+fn name_of(line: &str) -> &str {
+    let end = line.find(':').map(|colon| colon + 1).or_else(|| line.find("  "));
+    &line[..end.unwrap_or(line.len())]
+}
+
 /// Builds a healthy host in a temporary directory, with the files in `changed` added or replaced.
 pub(crate) fn host(changed: &[(&str, &str)]) -> (TempDir, Host) {
     let root = tempfile::tempdir().expect("a directory");
     let host = Host::at(root.path());
-    for (path, text) in GOOD.iter().chain(changed) {
-        let path = host.path(path);
-        fs::create_dir_all(path.parent().expect("below the root")).expect("a directory");
-        fs::write(path, text).expect("a file");
+    let mut files: BTreeMap<&str, String> = BTreeMap::new();
+    for &(path, text) in GOOD.iter().chain(changed) {
+        if TABLES.contains(&path) {
+            let real = || fs::read_to_string(path).expect("a file of the kernel");
+            let earlier = files.remove(path).unwrap_or_else(real);
+            let kept = earlier.lines().filter(|line| !text.contains(name_of(line)));
+            files.insert(path, kept.chain(text.lines()).collect::<Vec<_>>().join("\n"));
+        } else {
+            files.insert(path, text.to_owned());
+        }
+    }
+
+    for (path, text) in files {
+        fs::create_dir_all(host.path(path).parent().expect("below the root")).expect("a directory");
+        host.write(path, &text).expect("a file");
     }
     (root, host)
 }
@@ -105,7 +126,7 @@ fn unbounded_disk_backlog_is_a_warning() {
 fn each_fault_causes_exactly_its_finding() {
     const CPU: &str = "/sys/fs/cgroup/system.slice/cpu.max";
     const MEMORY: &str = "/sys/fs/cgroup/system.slice/millrace.service/memory.max";
-    const THROTTLE: &str = "/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device";
+    const THROTTLE: &str = "/sys/fs/cgroup/system.slice/io.max";
     const CLOCK: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
     let mount = |options: &str| format!("30 22 259:3 / /var/lib/millrace rw - {options}\n");
     let unsafe_mount = mount("ext4 /dev/nvme0n1p3 rw,barrier=0");
@@ -120,8 +141,13 @@ fn each_fault_causes_exactly_its_finding() {
         ("socket buffers", Grade::Advice, "/proc/sys/net/ipv4/tcp_wmem", "4096\t16384\t212992"),
         ("send buffers", Grade::Advice, "/proc/sys/net/core/wmem_max", "212992"),
         ("open files", Grade::Warning, "/proc/self/limits", "Max open files 1024 4096 files"),
-        ("locked memory", Grade::Advice, "/proc/self/limits", "Max locked memory 65536 unlimited"),
-        ("disk limit", Grade::Warning, THROTTLE, "259:0 1048576"),
+        (
+            "locked memory",
+            Grade::Advice,
+            "/proc/self/limits",
+            "Max locked memory 65536 unlimited bytes",
+        ),
+        ("disk limit", Grade::Warning, THROTTLE, "259:0 wbps=1048576"),
         ("I/O scheduler", Grade::Warning, "/sys/dev/block/259:3/queue/scheduler", "none [bfq]"),
         ("read-ahead", Grade::Advice, "/sys/dev/block/259:3/queue/read_ahead_kb", "8192"),
         ("write cache", Grade::Fault, "/sys/dev/block/259:3/queue/write_cache", "write through"),
@@ -153,7 +179,13 @@ fn each_fault_causes_exactly_its_finding() {
 #[test]
 fn cgroup_v1_limits_are_reported() {
     let groups = [
-        ("/proc/self/cgroup", "4:memory:/docker/1f\n1:cpu,cpuacct:/docker/1f\n0::/\n"),
+        (
+            "/proc/self/mountinfo",
+            "31 22 0:26 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+             32 22 0:27 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
+             33 22 0:28 / /sys/fs/cgroup/blkio rw - cgroup cgroup rw,blkio\n",
+        ),
+        ("/proc/self/cgroup", "5:blkio:/\n4:memory:/docker/1f\n1:cpu,cpuacct:/docker/1f\n0::/\n"),
         ("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", "-1"),
         ("/sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000"),
         ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712"),
@@ -164,11 +196,13 @@ fn cgroup_v1_limits_are_reported() {
         ("/sys/fs/cgroup/cpu/docker/1f/cpu.cfs_quota_us", "50000"),
         ("/sys/fs/cgroup/cpu/docker/1f/cpu.cfs_period_us", "100000"),
         ("/sys/fs/cgroup/memory/docker/1f/memory.limit_in_bytes", "536870912"),
+        ("/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device", "259:0 1048576"),
     ];
     let (_root, limited) = host(&[&groups[..], &limits[..]].concat());
     let problems: Vec<_> =
         problems(&limited).into_iter().map(|finding| (finding.name, finding.current)).collect();
-    let expected = [("CPU quota", "0.50 CPUs"), ("memory limit", "512 MiB")];
+    let expected =
+        [("CPU quota", "0.50 CPUs"), ("memory limit", "512 MiB"), ("disk limit", "259:0 1048576")];
     assert_eq!(problems, expected.map(|(name, current)| (name, current.to_owned())));
 }
 
@@ -293,6 +327,17 @@ fn plan_renders_in_every_form() {
     assert_eq!(lines(Form::Tmpfiles), ["w /sys/dev/block/259:3/queue/scheduler - - - - none"]);
     assert_eq!(lines(Form::Systemd), ["[Service]", "LimitNOFILE=1048576"]);
     assert_eq!(lines(Form::Script).len(), 1 + 3, "set -e and three values");
+}
+
+#[test]
+fn later_change_of_a_setting_replaces_an_earlier_one() {
+    let (_root, host) = host(&[("/proc/sys/vm/dirty_background_bytes", "40000000000")]);
+    let general = problems(&host).remove(0);
+    let change = Change::sysctl("vm.dirty_background_bytes", 200_000_000);
+    let measured = Finding { reason: "measured", changes: vec![change.clone()], ..general.clone() };
+
+    assert_eq!(general.changes.len(), 1);
+    assert_eq!(Plan::of(&[general, measured]).changes, [(change, "measured")]);
 }
 
 #[test]

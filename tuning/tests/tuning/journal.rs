@@ -5,7 +5,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 use std::path::Path;
 
-use millrace_tuning::{Change, JournalError, apply, rollback};
+use millrace_host_checks::Change;
+use millrace_tuning::{JournalError, apply, rollback};
 use rustix::process::geteuid;
 use serde_json::json;
 

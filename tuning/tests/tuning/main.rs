@@ -4,5 +4,4 @@ mod hosts;
 mod journal;
 mod probe;
 mod search;
-mod topology;
 mod verify;

@@ -3,7 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use millrace_tuning::{DiskSpeed, Kernel, MachineSpeed, PROBE_FILE, PROBE_STEPS, Probe};
+use millrace_host_checks::{DiskSpeed, Kernel, MachineSpeed, PROBE_FILE, Probe};
+use millrace_tuning::{PROBE_STEPS, take_probe};
 
 #[test]
 fn probe_measures_everything_and_removes_its_files() {
@@ -14,7 +15,7 @@ fn probe_measures_everything_and_removes_its_files() {
 
     let dir = tempfile::tempdir().expect("a directory");
     let mut steps = 0;
-    let probe = Probe::take(dir.path(), Duration::from_millis(200), || steps += 1);
+    let probe = take_probe(dir.path(), Duration::from_millis(200), || steps += 1);
     let probe = probe.expect("a directory on a disk");
     assert_eq!(steps, PROBE_STEPS);
     assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 0);

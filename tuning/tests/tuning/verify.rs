@@ -4,7 +4,9 @@
 
 use std::fs;
 
-use millrace_tuning::{Change, Cost, Host, Verdict, rollback, verify};
+use millrace_host::Host;
+use millrace_host_checks::Change;
+use millrace_tuning::{Cost, Verdict, rollback, verify};
 
 /// A deterministic xorshift64* generator.
 struct Noise(u64);

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use millrace_host::Process;
 use millrace_io::Now;
 use millrace_load::process::free_port;
 use tempfile::TempDir;
@@ -137,11 +138,11 @@ impl Profiled {
 
     /// Returns whether no thread is runnable (state R) or in an uninterruptible wait (state D).
     fn is_asleep(&self) -> Result<bool> {
-        let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.server.pid()))?.flatten();
-        Ok(threads.all(|thread| {
-            let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-            !stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D']))
-        }))
+        let threads = Process::of(self.server.pid()).threads();
+        ensure!(!threads.is_empty(), "the broker has ended");
+
+        let mut states = threads.iter().filter_map(|(_, thread)| Some(thread.stat()?.state));
+        Ok(!states.any(|state| matches!(state, 'R' | 'D')))
     }
 }
 

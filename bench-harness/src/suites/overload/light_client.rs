@@ -1,10 +1,10 @@
 //! A client that produces one small record at a time, and measures how long the broker makes it wait.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use millrace_host::Process;
 use millrace_load::client::Client;
 use millrace_load::generator::{BatchShape, build_batch};
 use millrace_load::meter;
@@ -27,7 +27,7 @@ pub(super) struct Wait {
 pub(super) struct LightClient {
     client: Client,
     request: ProduceRequest,
-    shard_threads: Vec<PathBuf>,
+    shard_threads: Vec<(u32, Process)>,
 }
 
 impl LightClient {
@@ -85,6 +85,7 @@ impl LightClient {
     }
 
     fn shard_cpu_ns(&self) -> Result<Vec<u64>> {
-        self.shard_threads.iter().map(|thread| meter::thread_cpu_ns(thread)).collect()
+        let times = self.shard_threads.iter().map(|(_, thread)| thread.times());
+        times.map(|times| Ok(times.context("a shard has ended")?.running_ns)).collect()
     }
 }

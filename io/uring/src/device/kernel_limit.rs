@@ -3,9 +3,8 @@
 //! Sources: the kernel's Documentation/admin-guide/sysctl/vm.rst, "Writeback" in cgroup-v2.rst, and
 //! Documentation/ABI/testing/sysfs-class-bdi.
 
-use std::path::{Path, PathBuf};
+use millrace_host::Host;
 
-use crate::cgroup::{self, Hierarchy, number_after};
 use crate::sys;
 
 /// Throttling starts halfway between the background threshold and the dirty threshold, and thus
@@ -21,7 +20,7 @@ const DEFAULT_MEMORY_BYTES: u64 = 4 << 30;
 #[derive(Debug)]
 pub(crate) struct KernelLimit {
     /// The directory with the device's own writeback settings.
-    bdi: Option<PathBuf>,
+    bdi: Option<String>,
     /// The number of disks that share the host's threshold.
     disks: u64,
     installed_bytes: u64,
@@ -37,25 +36,27 @@ impl KernelLimit {
         // A partition has the settings of its whole disk.
         let candidates =
             [format!("/sys/class/bdi/{name}"), format!("/sys/dev/block/{name}/../bdi")];
-        let installed_bytes = cgroup::installed_memory().unwrap_or(DEFAULT_MEMORY_BYTES);
+        let host = Host::here();
+        let installed_bytes = host.installed_memory().unwrap_or(DEFAULT_MEMORY_BYTES);
 
         Self {
-            bdi: candidates.into_iter().map(PathBuf::from).find(|path| path.exists()),
+            bdi: candidates.into_iter().find(|path| host.has(path)),
             disks,
             installed_bytes,
-            allowed_bytes: cgroup::memory_limit().unwrap_or(installed_bytes),
-            has_group_threshold: Hierarchy::of("memory").is_none_or(|hierarchy| hierarchy.is_v2),
+            allowed_bytes: host.usable_memory().unwrap_or(installed_bytes),
+            has_group_threshold: host.hierarchy("memory").is_none_or(|hierarchy| hierarchy.is_v2),
         }
     }
 
     /// Returns the backlog in bytes that the kernel currently accepts without throttling.
     pub(super) fn read(&self) -> u64 {
-        let host = match number_after(Path::new("/proc/vmstat"), "nr_dirty_threshold") {
+        let files = Host::here();
+        let host = match files.field("/proc/vmstat", "nr_dirty_threshold") {
             Some(pages) => pages * sys::page_bytes() as u64,
             None => self.installed_bytes / 100 * DEFAULT_DIRTY_PERCENT,
         };
 
-        let setting = |name| number_after(&self.bdi.as_ref()?.join(name), "");
+        let setting = |name| files.number(&format!("{}/{name}", self.bdi.as_ref()?));
         // `max_bytes` exists since Linux 6.2.
         let own = setting("max_bytes").or_else(|| Some(host / 100 * setting("max_ratio")?));
         self.limit(host, own.unwrap_or(host))

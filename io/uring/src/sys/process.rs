@@ -192,15 +192,6 @@ fn cpu_clock_ns(clock: libc::clockid_t) -> io::Result<u64> {
     Ok(super::nanoseconds(time))
 }
 
-/// Returns the resident set size of this process, or 0 if /proc is unavailable.
-pub fn resident_bytes() -> u64 {
-    // The file begins with the total size and the resident size, in pages.
-    let pages = std::fs::read_to_string("/proc/self/statm")
-        .ok()
-        .and_then(|text| text.split_whitespace().nth(1)?.parse::<u64>().ok());
-    pages.unwrap_or(0) * page_bytes() as u64
-}
-
 /// The size of a memory page, in bytes. ARM and POWER kernels may use 16 or 64 KiB.
 pub fn page_bytes() -> usize {
     // `rustix` would need `prctl` or /proc for this, which a sandbox may deny.
@@ -244,10 +235,8 @@ pub fn unblock_stop_signals() -> io::Result<()> {
 
 /// Returns whether this process ignores SIGHUP, as under `nohup`. A handler would end that.
 pub fn is_hangup_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (libc::SIGHUP - 1)) != 0)
+    let status = millrace_host::Process::own().status();
+    status.is_some_and(|status| status.sigign & (1 << (libc::SIGHUP - 1)) != 0)
 }
 
 fn mask_stop_signals(how: libc::c_int) -> io::Result<()> {

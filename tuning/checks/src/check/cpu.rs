@@ -1,8 +1,8 @@
 //! Checks the clock source, the CPU governor and NUMA placement.
 
-use crate::disk::Disk;
+use millrace_host::{Disk, Host};
+
 use crate::finding::{Change, Finding, Grade, Recommendation, Role};
-use crate::host::Host;
 
 const CLOCKS: &str = "/sys/devices/system/clocksource/clocksource0";
 /// A process reads these clocks without a system call.

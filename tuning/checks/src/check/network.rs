@@ -1,7 +1,11 @@
 //! Checks congestion control, connection backlogs and socket buffers.
 
+use millrace_host::Host;
+
 use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text, sysctl_path};
-use crate::host::{CONGESTION_CONTROL, Host};
+
+/// The file that selects the default TCP congestion control.
+pub const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
 
 /// At least this many connections should be able to wait for `accept`.
 const BACKLOG_MIN: u64 = 1024;
@@ -77,9 +81,7 @@ fn check_buffers(host: &Host, findings: &mut Vec<Finding>) {
     let mut smallest_max = u64::MAX;
     let mut changes = Vec::new();
     for name in ["tcp_rmem", "tcp_wmem"] {
-        let Some(text) = host.text(&format!("/proc/sys/net/ipv4/{name}")) else { continue };
-        let sizes: Vec<u64> =
-            text.split_whitespace().filter_map(|size| size.parse().ok()).collect();
+        let sizes = host.numbers(&format!("/proc/sys/net/ipv4/{name}"));
         let &[min, initial, max] = &sizes[..] else { continue };
         smallest_max = smallest_max.min(max);
         if max < BUFFER_MIN {

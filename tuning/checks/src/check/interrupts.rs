@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use millrace_host::Host;
+
 use super::network::MANY_CPUS;
 use crate::finding::{Change, Finding, Grade, Recommendation, Role};
-use crate::host::Host;
 
 /// A card with queue interrupts has at least one for each direction, and one for the card itself.
 const QUEUE_IRQS_MIN: usize = 3;

@@ -1,7 +1,8 @@
 //! Checks swap, dirty page limits and the cost of new pages.
 
+use millrace_host::Host;
+
 use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text};
-use crate::host::Host;
 
 /// If writers block at fewer dirty bytes than this, every burst is throttled.
 const DIRTY_MIN: u64 = 256 << 20;
@@ -18,7 +19,7 @@ const FREE_PAGE_REPORTING: usize = 5;
 const WRITEBACK_CENTISECS: u64 = 500;
 
 pub(super) fn check(host: &Host, findings: &mut Vec<Finding>) {
-    let total = meminfo(host, "MemTotal:").unwrap_or(0);
+    let total = host.installed_memory().unwrap_or(0);
     check_dirty_limits(host, total, findings);
     check_page_supply(host, total, findings);
     check_swap(host, findings);
@@ -32,7 +33,7 @@ fn check_swap(host: &Host, findings: &mut Vec<Finding>) {
         role: Role::Root,
     };
 
-    let swap = meminfo(host, "SwapTotal:").unwrap_or(0);
+    let swap = host.meminfo().map_or(0, |memory| memory.swap_total);
     let swappiness = host.number("/proc/sys/vm/swappiness").unwrap_or(0);
     let is_eager = swap > 0 && swappiness > SWAPPINESS_MAX;
     let grade = if is_eager { Grade::Advice } else { Grade::Good };
@@ -43,17 +44,10 @@ fn check_swap(host: &Host, findings: &mut Vec<Finding>) {
     findings.push(SWAP.finding(current, grade, vec![Change::sysctl("vm.swappiness", 1)]));
 }
 
-/// Returns a value of `/proc/meminfo` in bytes.
-fn meminfo(host: &Host, name: &str) -> Option<u64> {
-    let text = host.text("/proc/meminfo")?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
-}
-
 /// Returns a limit that is set in bytes, or else as a percentage of the memory.
 fn dirty_bytes(host: &Host, name: &str) -> Option<u64> {
     let setting = |unit: &str| host.number(&format!("/proc/sys/vm/{name}_{unit}"));
-    let from_ratio = || Some(meminfo(host, "MemTotal:")? / 100 * setting("ratio")?);
+    let from_ratio = || Some(host.installed_memory()? / 100 * setting("ratio")?);
     setting("bytes").filter(|bytes| *bytes > 0).or_else(from_ratio)
 }
 
@@ -194,21 +188,7 @@ mod tests {
 
         assert_eq!([findings[0].grade, findings[1].grade], [Grade::Good, Grade::Advice]);
         assert_eq!(findings[1].current, "3.7 GiB: 40 s at 95 MiB/s");
-    }
-
-    #[test]
-    fn the_threshold_for_the_measured_disk_replaces_the_general_one() {
-        let root = tempfile::tempdir().unwrap();
-        let host = Host::at(root.path());
-        std::fs::create_dir_all(host.path("/proc/sys/vm")).unwrap();
-        host.write("/proc/sys/vm/dirty_background_bytes", "40000000000").unwrap();
-
-        let mut findings = Vec::new();
-        check_dirty_limits(&host, 1 << 40, &mut findings);
-        check_backlog(&host, 1e8, &mut findings);
-
-        assert_eq!(findings[0].changes.len(), 1);
-        let measured = (findings[1].changes[0].clone(), findings[1].reason);
-        assert_eq!(crate::plan::Plan::of(&findings).changes, [measured]);
+        let two_seconds = Change::sysctl("vm.dirty_background_bytes", 200_000_000);
+        assert_eq!(findings[1].changes, [two_seconds.with_twin("vm.dirty_background_ratio")]);
     }
 }

@@ -1,7 +1,8 @@
 //! Checks the kernel version, io_uring and the resource limits of the process.
 
+use millrace_host::Host;
+
 use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text};
-use crate::host::Host;
 
 /// The kernel features that can only be found by probing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,9 +22,9 @@ impl Kernel {
 }
 
 /// This is the first kernel that runs a ring's work without interrupting its thread (DEFER_TASKRUN).
-const RELEASE_GOOD: (u64, u64) = (6, 1);
+const RELEASE_GOOD: (u32, u32) = (6, 1);
 /// This is the first kernel with everything that the io_uring driver needs.
-const RELEASE_MIN: (u64, u64) = (5, 19);
+const RELEASE_MIN: (u32, u32) = (5, 19);
 /// A busy broker needs this many file descriptors for its connections and segments.
 const FILES_MIN: u64 = 65_536;
 const FILES_WANTED: u64 = 1_048_576;
@@ -44,20 +45,14 @@ fn check_release(host: &Host, findings: &mut Vec<Finding>) {
         role: Role::Root,
     };
 
-    if let Some(text) = host.text("/proc/sys/kernel/osrelease") {
-        let grade = match parse_release(&text) {
+    if let Some(text) = host.kernel_release() {
+        let grade = match host.kernel_version().unwrap_or_default() {
             release if release < RELEASE_MIN => Grade::Warning,
             release if release < RELEASE_GOOD => Grade::Advice,
             _ => Grade::Good,
         };
         findings.push(RELEASE.finding(text, grade, Vec::new()));
     }
-}
-
-/// Returns the major and the minor number of a kernel release.
-pub(super) fn parse_release(text: &str) -> (u64, u64) {
-    let mut parts = text.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok());
-    (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }
 
 fn check_uring(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
@@ -70,9 +65,7 @@ fn check_uring(host: &Host, kernel: &Kernel, findings: &mut Vec<Finding>) {
 
     let disabled = host.number("/proc/sys/kernel/io_uring_disabled").unwrap_or(0);
     // Seccomp mode 2 means that a filter is installed.
-    let is_filtered = host.process_text("status").is_some_and(|status| {
-        status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "2"]))
-    });
+    let is_filtered = host.process().status().is_some_and(|status| status.seccomp == Some(2));
 
     let mut current = kernel.reason.clone();
     let mut changes = Vec::new();
@@ -104,27 +97,20 @@ fn check_limits(host: &Host, findings: &mut Vec<Finding>) {
         role: Role::Root,
     };
 
-    let limits = host.process_text("limits").unwrap_or_default();
-    // This returns the soft and the hard limit, each a number or `unlimited`.
-    let limit = |name: &str| {
-        let mut values =
-            limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace();
-        values.next().zip(values.next())
-    };
+    let Some(limits) = host.process().limits() else { return };
 
     // The broker raises the soft limit by itself.
-    if let Some((_, hard)) = limit("Max open files") {
-        let is_low = hard.parse().is_ok_and(|count: u64| count < FILES_MIN);
-        let grade = if is_low { Grade::Warning } else { Grade::Good };
-        let unit = Change::Unit { key: "LimitNOFILE", value: FILES_WANTED.to_string() };
-        findings.push(FILES.finding(hard, grade, vec![unit]));
-    }
+    let files = limits.open_files_hard;
+    let is_low = files.is_some_and(|count| count < FILES_MIN);
+    let grade = if is_low { Grade::Warning } else { Grade::Good };
+    let current = files.map_or("unlimited".to_owned(), |count| count.to_string());
+    let unit = Change::Unit { key: "LimitNOFILE", value: FILES_WANTED.to_string() };
+    findings.push(FILES.finding(current, grade, vec![unit]));
 
-    if let Some((soft, _)) = limit("Max locked memory") {
-        let bytes = soft.parse().ok();
-        let is_low = bytes.is_some_and(|bytes| bytes < LOCKED_BYTES_MIN);
-        let grade = if is_low { Grade::Advice } else { Grade::Good };
-        let unit = Change::Unit { key: "LimitMEMLOCK", value: "infinity".to_owned() };
-        findings.push(LOCKED.finding(bytes.map_or(soft.to_owned(), bytes_text), grade, vec![unit]));
-    }
+    let locked = limits.locked_bytes_soft;
+    let is_low = locked.is_some_and(|bytes| bytes < LOCKED_BYTES_MIN);
+    let grade = if is_low { Grade::Advice } else { Grade::Good };
+    let current = locked.map_or("unlimited".to_owned(), bytes_text);
+    let unit = Change::Unit { key: "LimitMEMLOCK", value: "infinity".to_owned() };
+    findings.push(LOCKED.finding(current, grade, vec![unit]));
 }

@@ -6,7 +6,7 @@
 use std::fs;
 use std::ops::Range;
 
-use millrace_tuning::{Host, Topology};
+use millrace_host::{Host, Topology};
 use tempfile::TempDir;
 
 struct Sysfs(TempDir);

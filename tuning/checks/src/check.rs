@@ -11,15 +11,14 @@ mod storage;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use millrace_host::{Disk, Host};
 use millrace_net::messages::api_versions::HostCheckReport;
 
-use crate::disk::Disk;
 use crate::finding::Finding;
-use crate::host::Host;
 use crate::probe::Probe;
 
-pub use container::cpu_quota;
 pub use kernel::Kernel;
+pub use network::CONGESTION_CONTROL;
 pub use storage::Space;
 
 /// Checks this machine, including the results of an earlier [`Probe`]. `data_dir` is the broker's

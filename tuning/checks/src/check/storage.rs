@@ -1,9 +1,8 @@
 //! Checks the filesystem and the disk of the log directory.
 
-use super::kernel::parse_release;
-use crate::disk::{Disk, lowest_queues};
+use millrace_host::{Disk, Host};
+
 use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text};
-use crate::host::Host;
 use crate::probe::Probe;
 
 /// The usage of a filesystem.
@@ -24,7 +23,7 @@ const FILES_FREE_MIN: u64 = 50_000;
 /// The acceptable read-ahead for a log that is not cached.
 const READ_AHEAD_KIB: std::ops::RangeInclusive<u64> = 128..=4096;
 /// This is the first kernel with `cachestat`.
-const RELEASE_CACHESTAT: (u64, u64) = (6, 5);
+const RELEASE_CACHESTAT: (u32, u32) = (6, 5);
 
 pub(super) fn check(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
     const FILESYSTEM: Recommendation = Recommendation {
@@ -46,7 +45,7 @@ pub(super) fn check(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
         "btrfs" | "zfs" | "bcachefs" => Grade::Advice,
         _ => Grade::Warning,
     };
-    let current = format!("{} at {}", disk.filesystem, disk.mount_point);
+    let current = format!("{} at {}", disk.filesystem, disk.mount_point.display());
     findings.push(FILESYSTEM.finding(current, grade, Vec::new()));
 
     let harmful = disk.option(&["nobarrier", "barrier=0", "ro"]);
@@ -63,7 +62,7 @@ pub(super) fn check(host: &Host, disk: &Disk, findings: &mut Vec<Finding>) {
         findings.push(check_timestamps(disk));
     }
     if let Some(queue) = &disk.queue {
-        check_queue(host, queue, findings);
+        check_queue(host, disk, queue, findings);
     }
 }
 
@@ -78,9 +77,7 @@ fn check_backlog(host: &Host, disk: &Disk) -> Option<Finding> {
         role: Role::User,
     };
 
-    let lacks_cachestat = host
-        .text("/proc/sys/kernel/osrelease")
-        .is_some_and(|text| parse_release(&text) < RELEASE_CACHESTAT);
+    let lacks_cachestat = host.kernel_version().is_some_and(|version| version < RELEASE_CACHESTAT);
     let current = match disk.filesystem.as_str() {
         "zfs" => "unbounded on ZFS",
         "nfs" | "nfs4" if lacks_cachestat => "unbounded on NFS before Linux 6.5",
@@ -101,12 +98,12 @@ fn check_timestamps(disk: &Disk) -> Finding {
     if disk.option(&["lazytime"]).is_some() {
         return TIMESTAMPS.finding("lazytime", Grade::Good, Vec::new());
     }
-    let current = format!("xfs at {} without lazytime", disk.mount_point);
+    let current = format!("xfs at {} without lazytime", disk.mount_point.display());
     TIMESTAMPS.finding(current, Grade::Advice, Vec::new())
 }
 
 /// Checks the scheduler, read-ahead and write cache of the device with the sysfs directory `queue`.
-fn check_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
+fn check_queue(host: &Host, disk: &Disk, queue: &str, findings: &mut Vec<Finding>) {
     const SCHEDULER: Recommendation = Recommendation {
         name: "I/O scheduler",
         recommended: "none, or mq-deadline",
@@ -121,7 +118,7 @@ fn check_queue(host: &Host, queue: &str, findings: &mut Vec<Finding>) {
     };
 
     // Scheduling and caching happen at the physical disks, but read-ahead at the mounted device.
-    let disks = lowest_queues(host, queue);
+    let disks = disk.lowest_queues(host);
     for scheduler in disks.iter().map(|queue| format!("{queue}/scheduler")) {
         let Some(chosen) = host.choice(&scheduler) else { continue };
         let is_fair = ["bfq", "cfq"].contains(&chosen.as_str());

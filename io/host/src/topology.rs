@@ -4,8 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use millrace_uring::sys;
-
 use crate::Host;
 
 /// The most shards that a node has by default. More shards batch fewer messages to each other, so
@@ -32,11 +30,6 @@ struct Cpu {
 }
 
 impl Topology {
-    /// Returns the CPUs of the calling thread's affinity mask.
-    pub fn here() -> Self {
-        Self::read(&Host::here(), &sys::allowed_cpus())
-    }
-
     /// Reads the places of the `allowed` CPUs. One that sysfs does not describe counts as a core of
     /// its own on node 0.
     pub fn read(host: &Host, allowed: &[usize]) -> Self {
@@ -54,7 +47,7 @@ impl Topology {
             Cpu { number, core, node: node.map_or(0, |(node, _)| *node) }
         };
         let mut cpus: Vec<Cpu> = allowed.iter().map(describe).collect();
-        cpus.sort_by_key(|cpu| cpu.number);
+        cpus.sort_unstable_by_key(|cpu| cpu.number);
 
         // A card without a node has -1, which is not a number here.
         let mut cards = host.names("/sys/class/net").into_iter();
@@ -91,7 +84,7 @@ impl Topology {
         }
 
         let mut candidates: Vec<&Cpu> = self.cpus.iter().skip(1).collect();
-        candidates.sort_by_key(|cpu| {
+        candidates.sort_unstable_by_key(|cpu| {
             let is_sibling = last_of_core[&cpu.core] != cpu.number;
             let is_first = first_of_node[&cpu.node] == cpu.number;
             let is_far = Some(cpu.node) != self.network_node;
@@ -102,7 +95,7 @@ impl Topology {
 }
 
 /// Reads a list such as `0-5,48-53`. Items that are not numbers or ranges are skipped.
-fn cpu_list(host: &Host, path: &str) -> Vec<RangeInclusive<usize>> {
+pub(crate) fn cpu_list(host: &Host, path: &str) -> Vec<RangeInclusive<usize>> {
     let range = |item: &str| {
         let (first, last) = item.split_once('-').unwrap_or((item, item));
         Some(first.parse().ok()?..=last.parse().ok()?)

@@ -26,7 +26,7 @@ use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
 
 use crate::support::{
-    ANY_PORT, Client, Cluster, Connection, Node, NodeConfig, SetOnDrop, TIMEOUT, admin_get, batch,
+    ANY_PORT, Client, Cluster, Connection, NodeConfig, SetOnDrop, TIMEOUT, admin_get, batch,
     env_or, metrics, millrace, run, wait_for, wait_for_value, wait_until, wait_until_eq,
 };
 
@@ -37,7 +37,7 @@ const TOPIC: &str = "load";
 
 /// Starts three nodes that have [`TOPIC`].
 fn start_with_topic() -> Cluster {
-    let cluster = Cluster::start(NODES);
+    let cluster = Cluster::start(NODES, &[]);
     create_topic(&cluster.client());
     cluster
 }
@@ -209,7 +209,7 @@ fn nodes_that_were_killed_together_find_each_other_again() {
 
 #[test]
 fn replicas_that_a_node_gets_while_it_joins_are_served() {
-    let mut cluster = Cluster::start(NODES - 1);
+    let mut cluster = Cluster::start(NODES - 1, &[]);
     let first = cluster.node(1).address.to_string();
     let directory = tempfile::tempdir().unwrap();
 
@@ -221,25 +221,20 @@ fn replicas_that_a_node_gets_while_it_joins_are_served() {
     let stderr = joining.output().unwrap().stderr;
     assert!(String::from_utf8_lossy(&stderr).contains("joining as broker 3"));
 
-    run_against(cluster.node(1), &format!("topic create {TOPIC} --replication-factor 3"));
+    run(&mut cluster.node(1).command(&format!("topic create {TOPIC} --replication-factor 3")));
     cluster.add(NodeConfig::new(&["--set", "node.id=3"]).in_dir(directory.path()));
     cluster.client().await_replicas(TOPIC);
 }
 
-/// Runs a command that must succeed, and returns its output.
-fn run_against(node: &Node, line: &str) -> String {
-    run(millrace().args(line.split(' ')).arg(format!("-b{}", node.address)))
-}
-
 #[test]
 fn a_node_that_leaves_permanently_is_replaced_as_a_voter() {
-    let mut cluster = Cluster::start(NODES + 1);
+    let mut cluster = Cluster::start(NODES + 1, &[]);
     let (controller, voters) = wait_for("a controller responds", || cluster.quorum());
     assert_eq!(voters.len(), NODES, "four voters would tolerate no more failures than three");
     let leaving = voters.into_iter().find(|id| *id != controller).unwrap();
 
     cluster.node_mut(leaving).stop();
-    run_against(cluster.node(controller), &format!("cluster leave {leaving}"));
+    run(&mut cluster.node(controller).command(&format!("cluster leave {leaving}")));
 
     wait_for_value(
         "another node votes",
@@ -254,14 +249,14 @@ fn a_node_that_leaves_permanently_is_replaced_as_a_voter() {
 
 #[test]
 fn a_node_with_data_starts_a_cluster_and_can_leave_it() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = Cluster::start(1, &[]);
     cluster.node(1).connect().create_topic("old", 2, &[]);
     cluster.client().produce("old", 100);
 
     cluster.add(NodeConfig::new(&[]));
     let plan = "cluster balance --replicas 2";
-    assert!(run_against(cluster.node(2), plan).contains("nothing was changed"));
-    let output = run_against(cluster.node(2), &format!("{plan} --execute"));
+    assert!(run(&mut cluster.node(2).command(plan)).contains("nothing was changed"));
+    let output = run(&mut cluster.node(2).command(&format!("{plan} --execute")));
     assert!(output.contains("2 of 2 partitions moved"), "{output}");
 
     // The node transfers its leadership before it stops, and the other one continues without a controller.
@@ -277,7 +272,7 @@ fn a_node_with_data_starts_a_cluster_and_can_leave_it() {
 
 #[test]
 fn third_node_is_not_in_sync_before_all_nodes_vote() {
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::start(2, &[]);
     cluster.launch(NodeConfig::new(&[]));
     let admin = cluster.node(3).admin();
 

@@ -159,10 +159,7 @@ impl Producer {
             }
 
             let Some(first) = self.unacknowledged.front().copied() else { return Ok(()) };
-            let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION)?;
-            let reply = &response.responses[0].partition_responses[0];
-            assert_eq!(reply.error_code, 0, "{:?}", reply.error_message);
-            assert_eq!(reply.base_offset, first, "numbers and offsets agree");
+            assert_eq!(connection.acknowledgement()?, first, "numbers and offsets agree");
             self.unacknowledged.pop_front();
             self.acknowledged = first + RECORDS_PER_BATCH;
         }

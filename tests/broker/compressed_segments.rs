@@ -486,8 +486,9 @@ fn a_new_replica_fits_a_disk_that_is_smaller_than_its_original_bytes() {
 
     cluster.add(config(&[]).in_dir(&volume.path().join("data")));
     let follower = cluster.node(2);
-    let arguments = ["topic", "alter", TOPIC, "--replication-factor", "2", "--execute", "-b"];
-    run(millrace().args(arguments).arg(cluster.node(1).address.to_string()));
+    run(&mut cluster
+        .node(1)
+        .command(&format!("topic alter {TOPIC} --replication-factor 2 --execute")));
     cluster.client().await_state(TOPIC, 1, 2);
     assert!(!follower.has_logged("is full"), "{}", follower.log());
 }

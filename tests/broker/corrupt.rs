@@ -299,7 +299,7 @@ fn the_scrub_reports_a_corrupt_segment_that_no_client_reads() {
 
 #[test]
 fn corrupt_segments_of_a_leader_and_a_follower_are_repaired_from_each_other() {
-    let cluster = Cluster::start_with(2, &EAGER_SCRUB);
+    let cluster = Cluster::start(2, &EAGER_SCRUB);
     cluster.client().create_topic_on("t", &[1, 2], &[("segment.bytes", "1048576")]);
     let leader = cluster.node(1);
     let follower = cluster.node(2);

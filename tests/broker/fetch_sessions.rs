@@ -298,7 +298,7 @@ fn a_session_continues_on_another_connection_and_leaves_no_waiter_when_it_is_clo
 #[test]
 fn a_follower_gets_a_session_in_a_full_cache_and_evicts_no_consumer() {
     let arguments = ["--shards", "1", "--set=max.incremental.fetch.session.cache.slots=1"];
-    let mut cluster = Cluster::start_with(1, &arguments);
+    let mut cluster = Cluster::start(1, &arguments);
     let mut consumer = cluster.node(1).connect();
     consumer.create_topic("other", 5, &[]);
 
@@ -318,7 +318,7 @@ fn a_follower_gets_a_session_in_a_full_cache_and_evicts_no_consumer() {
 /// This covers the scenario of KAFKA-9338.
 #[test]
 fn an_idle_session_is_fenced_by_a_new_leader_epoch() {
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::start(2, &[]);
     cluster.client().create_topic_on(TOPIC, &[2, 1], &[]);
     let mut session = Session::open(cluster.node(1), 1);
     session.seek(0, 0).request.topics[0].partitions[0].current_leader_epoch = 0;
@@ -358,7 +358,7 @@ fn an_idle_follower_stays_in_the_isr_and_a_stalled_one_leaves_it() {
         "--set=replica.fetch.wait.max.ms=20",
         "--set=broker.session.timeout.ms=600000",
     ];
-    let cluster = Cluster::start_with(2, &arguments);
+    let cluster = Cluster::start(2, &arguments);
     cluster.client().create_topic_on(TOPIC, &[1, 2], &[]);
     let leader = cluster.node(1);
     let follower = cluster.node(2);

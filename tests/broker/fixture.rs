@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::support::{
-    Broker, Filesystem, Link, Network, Process, Resource, Speed, Volume, metrics, millrace, run,
-    wait_until,
+    ANY_PORT, Broker, Filesystem, Link, Network, Process, Resource, Speed, Volume, metrics,
+    millrace, run, wait_until,
 };
 
 const MIB: usize = 1 << 20;
@@ -34,13 +34,18 @@ fn processes_take_settings_from_their_test_and_not_from_the_shell() {
     }
 
     let dir = tempfile::tempdir().unwrap();
-    let broker =
-        Broker::start_with_environment(&[("KAFKA_LOG_RETENTION_HOURS", "2")], dir.path(), &[]);
+    let broker = Broker::try_start(
+        millrace().envs([("KAFKA_LOG_RETENTION_HOURS", "2")]),
+        ANY_PORT,
+        dir.path(),
+        &[],
+    )
+    .unwrap();
 
     let value = |name| broker.connect().config_value(Resource::Broker("1"), name).unwrap();
     assert_eq!(["num.partitions", "log.retention.hours"].map(value), ["1", "2"]);
     assert!(metrics(&broker.admin()).contains(r#"io_backend="epoll""#));
-    run(millrace().args(["topic", "list", "-b", &broker.address.to_string()]));
+    run(&mut broker.command("topic list"));
 }
 
 #[test]
@@ -52,7 +57,8 @@ fn volume_counts_writes_and_reads_of_evicted_files_at_its_speed() {
     let before = volume.counters();
 
     std::fs::write(&path, vec![7; MIB]).unwrap();
-    volume.evict();
+    volume.sync();
+    rustix::fs::fadvise(File::open(&path).unwrap(), 0, None, rustix::fs::Advice::DontNeed).unwrap();
     assert!(std::fs::read(&path).unwrap() == vec![7; MIB]);
 
     let after = volume.counters();

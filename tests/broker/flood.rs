@@ -125,7 +125,7 @@ impl Flood {
     }
 
     fn assert_all_are_up(&mut self) {
-        assert!(self.cluster.nodes.iter_mut().all(|node| !node.has_exited()), "a node has exited");
+        assert!(self.cluster.nodes.iter_mut().all(|node| node.is_up()), "a node has exited");
     }
 
     fn appended_bytes(&self) -> u64 {

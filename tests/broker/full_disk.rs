@@ -3,7 +3,6 @@
 
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsFd as _;
-use std::process::Output;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use millrace_uring::sys;
 
 use crate::support::{
     Broker, Cluster, Connection, Filesystem, NodeConfig, PLACED, PartitionState, Resource, Volume,
-    backends, batch, millrace, wait_until, with_settings,
+    backends, batch, wait_until, with_settings,
 };
 
 /// The free space of a new volume, MiB.
@@ -299,7 +298,7 @@ fn doctor_names_the_topic_that_filled_the_disk_and_trim_frees_it() {
         STORAGE_ERROR
     );
 
-    let run = |line| cli(&broker, line);
+    let run = |line| broker.command(line).output().unwrap();
     wait_until("the disk is reported", || {
         let report = String::from_utf8(run("doctor").stdout).unwrap();
         report.contains("[disk-full]") && report.contains("largest topic is big")
@@ -311,12 +310,8 @@ fn doctor_names_the_topic_that_filled_the_disk_and_trim_frees_it() {
     }
 }
 
-fn cli(broker: &Broker, line: &str) -> Output {
-    millrace().args(line.split(' ')).arg(format!("-b{}", broker.address)).output().unwrap()
-}
-
 fn await_success(broker: &Broker, line: &str) {
-    wait_until(line, || cli(broker, line).status.success());
+    wait_until(line, || broker.command(line).output().unwrap().status.success());
 }
 
 /// Starts three voters, each on a volume of its own, with [`PLACED`] on these brokers.
@@ -352,7 +347,7 @@ fn a_cluster_whose_disks_fill_together_serves_groups_and_trims() {
 
     await_success(first, "consume placed --group readers");
     assert_eq!(
-        cli(first, "consume placed --group readers").stdout,
+        first.command("consume placed --group readers").output().unwrap().stdout,
         b"",
         "the offset was committed"
     );
@@ -412,7 +407,7 @@ fn voters_without_a_free_block_restart_elect_a_leader_and_delete_a_topic() {
     wait_until("all disks have space", || {
         volumes.iter().all(|volume| free_bytes(volume) > 8 << 20)
     });
-    assert!(cluster.nodes.iter_mut().all(|node| !node.has_exited()));
+    assert!(cluster.nodes.iter_mut().all(|node| node.is_up()));
 }
 
 #[test]
@@ -437,7 +432,7 @@ fn retention_by_disk_names_the_fullest_disk_and_the_groups_that_missed_records()
     assert!(first.metric("millrace_retention_disk_deleted_bytes_total") > 0);
     cluster.node(2).wait_for_log("deleted records because the leader has deleted them");
     for command in ["doctor", "topic describe placed"] {
-        let output = String::from_utf8(cli(first, command).stdout).unwrap();
+        let output = String::from_utf8(first.command(command).output().unwrap().stdout).unwrap();
         assert!(output.contains("retention by disk: the disk of"), "{output}");
     }
     for group in groups {

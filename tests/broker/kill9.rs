@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use millrace_engine::{BatchIter, ProducerId, ProducerStamp, RecordIter};
+use millrace_engine::{ProducerId, ProducerStamp, RecordIter};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_net::messages::produce::ProduceRequest;
 
@@ -77,10 +77,7 @@ impl Producer {
             }
 
             let first = self.unacknowledged[0];
-            let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION)?;
-            let reply = &response.responses[0].partition_responses[0];
-            assert_eq!(reply.error_code, 0, "{:?}", reply.error_message);
-            assert_eq!(reply.base_offset, first, "numbers and offsets agree");
+            assert_eq!(connection.acknowledgement()?, first, "numbers and offsets agree");
             self.unacknowledged.pop_front();
             self.acknowledged = first + RECORDS_PER_BATCH;
         }
@@ -102,33 +99,16 @@ impl Producer {
 
 /// Reads a partition from an offset to its end, and checks that each record's number is its offset.
 /// Returns the end offset.
-fn read_back(address: SocketAddr, producer: &Producer, mut offset: i64) -> i64 {
+fn read_back(address: SocketAddr, producer: &Producer, offset: i64) -> i64 {
     let Producer { topic, partition, .. } = *producer;
-    let mut connection = Connection::open(address).unwrap();
-    loop {
-        let response = connection.fetch(topic, partition, offset).unwrap();
-        assert_eq!(response.error_code, 0, "partition {partition} at offset {offset}");
-
-        let records = response.records.clone().unwrap_or_default();
-        let start = offset;
-        for view in BatchIter::new(&records) {
-            assert!(view.has_valid_crc(), "partition {partition}: wrong CRC at {offset}");
-            for record in RecordIter::new(view.records(), view.header.record_count) {
-                let record = record.unwrap();
-                let record_offset = view.header.base_offset.0 + i64::from(record.offset_delta);
-                let number = i64::from_be_bytes(record.value.unwrap().try_into().unwrap());
-                assert_eq!(
-                    number, record_offset,
-                    "partition {partition}: a gap or a repeat at {record_offset}"
-                );
-                offset = offset.max(record_offset + 1);
-            }
+    Connection::open(address).unwrap().read_batches(topic, partition, offset, |view| {
+        for record in RecordIter::new(view.records(), view.header.record_count) {
+            let record = record.unwrap();
+            let offset = view.header.base_offset.0 + i64::from(record.offset_delta);
+            let number = i64::from_be_bytes(record.value.unwrap().try_into().unwrap());
+            assert_eq!(number, offset, "partition {partition}: a gap or a repeat");
         }
-
-        if offset == start {
-            return offset;
-        }
-    }
+    })
 }
 
 fn kills() -> u64 {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use millrace::config::tables::{BROKER as BROKER_TABLE, TOPIC as TOPIC_TABLE, topic_synonym};
-use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, Codec, OpenBatch, ProducerStamp};
+use millrace_engine::{BatchBuilder, BatchSpec, Codec, OpenBatch, ProducerStamp};
 use millrace_net::messages::produce::PartitionProduceResponse;
 use millrace_replication::config_key::{Status, UpdateMode};
 
@@ -231,32 +231,20 @@ impl Case<'_> {
     /// Reads the whole log.
     fn stored_batches(&mut self) -> Vec<StoredBatch> {
         let mut batches = Vec::new();
-        let mut offset = 0;
-        loop {
-            let response = self.connection.fetch(self.topic, 0, offset).unwrap();
-            assert_eq!(response.error_code, 0);
-
-            let before = offset;
-            for view in BatchIter::new(&response.records.unwrap_or_default()) {
-                offset = view.header.next_offset().0;
-                let codec = view.header.codec().unwrap();
-                let open = OpenBatch::open(&view, 1 << 24).unwrap();
-                let bytes = |field: Option<&[u8]>| field.map(Bytes::copy_from_slice);
-                let records = open.records().map(|record| {
-                    let record = record.unwrap().record;
-                    StoredRecord { key: bytes(record.key), value: bytes(record.value) }
-                });
-                batches.push(StoredBatch {
-                    codec,
-                    size: view.header.bytes_total(),
-                    records: records.collect(),
-                });
-            }
-
-            if offset == before {
-                return batches;
-            }
-        }
+        self.connection.read_batches(self.topic, 0, 0, |view| {
+            let open = OpenBatch::open(view, 1 << 24).unwrap();
+            let bytes = |field: Option<&[u8]>| field.map(Bytes::copy_from_slice);
+            let records = open.records().map(|record| {
+                let record = record.unwrap().record;
+                StoredRecord { key: bytes(record.key), value: bytes(record.value) }
+            });
+            batches.push(StoredBatch {
+                codec: view.header.codec().unwrap(),
+                size: view.header.bytes_total(),
+                records: records.collect(),
+            });
+        });
+        batches
     }
 
     fn record_count(&mut self) -> usize {

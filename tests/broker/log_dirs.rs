@@ -181,7 +181,7 @@ fn a_removed_log_dir_is_offline_only_while_it_has_partitions() {
 
 #[test]
 fn a_wiped_member_with_a_separate_metadata_dir_copies_its_replicas() {
-    let mut cluster = Cluster::start_with(1, &["--shards", "2"]);
+    let mut cluster = Cluster::start(1, &["--shards", "2"]);
 
     for dirs in [Dirs::new(), Dirs::new()] {
         let metadata_dir = format!("metadata.log.dir={}", dirs.path("metadata").display());

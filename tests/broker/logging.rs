@@ -55,7 +55,13 @@ fn rust_log_applies_unless_the_setting_is_given() {
         [(&[][..], "DEBUG"), (&["--set", "millrace.logging.level=millrace.req=error"], "ERROR")]
     {
         let dir = tempfile::tempdir().unwrap();
-        let broker = Broker::start_with_environment(&environment, dir.path(), arguments);
+        let broker = Broker::try_start(
+            millrace().envs(environment.iter().copied()),
+            ANY_PORT,
+            dir.path(),
+            arguments,
+        )
+        .unwrap();
         assert_eq!(level_of(&mut broker.connect(), REQUESTS), expected);
     }
 }
@@ -73,7 +79,9 @@ fn a_level_from_the_environment_is_applied_or_reported() {
         ("RUST_LOG", "none", "INFO", true),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let broker = Broker::start_with_environment(&[(variable, value)], dir.path(), &[]);
+        let broker =
+            Broker::try_start(millrace().envs([(variable, value)]), ANY_PORT, dir.path(), &[])
+                .unwrap();
 
         let level = level_of(&mut broker.connect(), REQUESTS);
         let has_warning = broker.has_logged("skipping");
@@ -113,7 +121,9 @@ fn each_documented_logger_can_be_turned_off_and_returned_to_the_root_level() {
 #[test]
 fn a_client_id_can_neither_split_nor_reorder_a_line() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start_with_environment(&[("RUST_LOG", "debug")], dir.path(), &[]);
+    let broker =
+        Broker::try_start(millrace().envs([("RUST_LOG", "debug")]), ANY_PORT, dir.path(), &[])
+            .unwrap();
     for client_id in ["a\u{202e}b", "a\u{2028}\u{85}\0b"] {
         Connection::open_as(broker.address, client_id).unwrap().metadata().unwrap();
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
-use millrace_engine::{BatchIter, OpenBatch, ProducerStamp};
+use millrace_engine::{OpenBatch, ProducerStamp};
 use millrace_net::ErrorCode;
 use millrace_net::messages::produce::ProduceRequest;
 
@@ -50,24 +50,17 @@ fn ship(address: SocketAddr, sender: &str, results: &Mutex<Results>) -> std::io:
 
 /// Returns all lines in the order of their offsets, and the number of their batches.
 fn read_back(broker: &Broker) -> (Vec<Vec<u8>>, usize) {
-    let mut connection = broker.connect();
     let mut lines = Vec::new();
     let mut batches = 0;
-    loop {
-        let response = connection.fetch(TOPIC, 0, lines.len() as i64).unwrap();
-        assert_eq!(response.error_code, 0);
-        if response.high_watermark == lines.len() as i64 {
-            return (lines, batches);
+    let end = broker.connect().read_batches(TOPIC, 0, 0, |view| {
+        batches += 1;
+        for found in OpenBatch::open(view, 1 << 20).unwrap().records().map(Result::unwrap) {
+            assert_eq!(found.offset.0, lines.len() as i64);
+            lines.push(found.record.value.unwrap().to_vec());
         }
-
-        for view in BatchIter::new(&response.records.unwrap()) {
-            batches += 1;
-            for found in OpenBatch::open(&view, 1 << 20).unwrap().records().map(Result::unwrap) {
-                assert_eq!(found.offset.0, lines.len() as i64);
-                lines.push(found.record.value.unwrap().to_vec());
-            }
-        }
-    }
+    });
+    assert_eq!(end, lines.len() as i64);
+    (lines, batches)
 }
 
 #[test]

@@ -18,7 +18,7 @@ use millrace_net::messages::describe_log_dirs::{DescribeLogDirsRequest, Describe
 
 use crate::log_dirs::Dirs;
 use crate::support::{
-    Broker, Cluster, Connection, PLACED, Resource, batch, millrace, now_ms, single_record,
+    Broker, Cluster, Connection, PLACED, Resource, batch, millrace, now_ms, run, single_record,
     wait_until, wait_until_eq, wait_with_backoff,
 };
 
@@ -64,16 +64,8 @@ impl Node {
     }
 
     fn drain(&self, dir: &str, options: &[&str]) -> Output {
-        let mut command = millrace();
-        command.args([
-            "cluster",
-            "drain",
-            "1",
-            "--bootstrap",
-            &self.broker.address.to_string(),
-            "--log-dir",
-        ]);
-        command.arg(self.dirs.path(dir)).args(options).output().unwrap()
+        let mut command = self.broker.command("cluster drain 1");
+        command.arg("--log-dir").arg(self.dirs.path(dir)).args(options).output().unwrap()
     }
 }
 
@@ -151,18 +143,16 @@ fn balance_spreads_a_topic_over_the_disks_of_a_single_node() {
     node.client.request(&move_request(&node.dirs.path("a"), "t", (0..6).collect()), 2).unwrap();
     node.client.create_topic("t", 6, &[]);
 
-    let address = node.broker.address.to_string();
-    let balance = |options: &[&str]| {
-        let arguments = ["cluster", "balance", "--disks", "--bootstrap", &address];
-        let output = millrace().args(arguments).args(options).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    wait_until("the plan has all replicas", || balance(&[]).contains("6 -> 2"));
-    balance(&["--execute"]);
+    let balance =
+        |options: &[&str]| run(node.broker.command("cluster balance --disks").args(options));
+    let plan = "cluster balance --disks";
+    wait_until("the plan has all replicas", || {
+        run(&mut node.broker.command(plan)).contains("6 -> 2")
+    });
+    run(node.broker.command(plan).arg("--execute"));
 
     assert!(node.describe().iter().all(|dir| dir.topics[0].partitions.len() == 2));
-    assert!(balance(&[]).contains("nothing to move"));
+    assert!(run(&mut node.broker.command(plan)).contains("nothing to move"));
 }
 
 /// opensource4you/astraea#1325: a redirected move stayed a future replica forever.

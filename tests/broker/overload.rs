@@ -27,8 +27,8 @@ use millrace_net::messages::produce::ProduceRequest;
 use tempfile::TempDir;
 
 use crate::support::{
-    Broker, Cluster, Connection, FETCH_VERSION, PLACED as TOPIC, PRODUCE_VERSION, PartitionState,
-    Resource, batch, fetch_request, now_ms, produce_request, wait_until,
+    ANY_PORT, Broker, Cluster, Connection, FETCH_VERSION, PLACED as TOPIC, PRODUCE_VERSION,
+    PartitionState, Resource, batch, fetch_request, millrace, now_ms, produce_request, wait_until,
 };
 
 const MIB: u64 = 1 << 20;
@@ -54,7 +54,13 @@ impl Node {
     fn with_environment(variables: &[(&str, &str)], arguments: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let arguments = [&[MEMORY], arguments].concat();
-        let broker = Broker::start_with_environment(variables, directory.path(), &arguments);
+        let broker = Broker::try_start(
+            millrace().envs(variables.iter().copied()),
+            ANY_PORT,
+            directory.path(),
+            &arguments,
+        )
+        .unwrap();
         Self { broker, _directory: directory }
     }
 
@@ -107,7 +113,7 @@ impl Node {
 
 /// Starts a cluster whose first node leads a replicated partition with one record.
 fn three_nodes() -> Cluster {
-    let cluster = Cluster::start_with(3, &[MEMORY, "--shards", "2"]);
+    let cluster = Cluster::start(3, &[MEMORY, "--shards", "2"]);
     cluster.client().create_topic_on(TOPIC, &[1, 2, 3], &[]);
     cluster.client().append(TOPIC, &plain(1));
     cluster
@@ -130,14 +136,6 @@ fn produce(records: Bytes) -> ProduceRequest {
     ProduceRequest { timeout_ms: 60_000, ..produce_request(TOPIC, 0, records) }
 }
 
-/// Returns the base offset that the next Produce response acknowledges.
-fn acknowledged(connection: &mut Connection) -> i64 {
-    let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
-    let result = &response.responses[0].partition_responses[0];
-    assert_eq!(result.error_code, 0);
-    result.base_offset
-}
-
 #[test]
 fn producers_that_exceed_every_budget_do_not_stop_replication() {
     let cluster = three_nodes();
@@ -151,7 +149,7 @@ fn producers_that_exceed_every_budget_do_not_stop_replication() {
             scope.spawn(|| {
                 let mut connection = leader.connect();
                 (0..10).for_each(|_| connection.send(&request, PRODUCE_VERSION).unwrap());
-                assert!((0..10).map(|_| acknowledged(&mut connection)).is_sorted());
+                assert!((0..10).map(|_| connection.acknowledgement().unwrap()).is_sorted());
             });
         }
     });
@@ -538,7 +536,7 @@ fn a_light_request_overtakes_expensive_ones() {
     node.broker.signal("CONT");
 
     // Each expensive batch takes three offsets.
-    let earlier_batches = acknowledged(&mut light) / 3;
+    let earlier_batches = light.acknowledgement().unwrap() / 3;
     assert!(earlier_batches < 100, "it waited for {earlier_batches} of 400 batches");
 }
 
@@ -551,7 +549,7 @@ fn batches_that_are_validated_later_keep_their_order_and_can_be_searched() {
     for records in [compressible(now..now + 30), plain(1), compressible(now..now + 30), plain(1)] {
         connection.send(&produce(records), PRODUCE_VERSION).unwrap();
     }
-    assert_eq!([(); 4].map(|()| acknowledged(&mut connection)), [0, 30, 31, 61]);
+    assert_eq!([(); 4].map(|()| connection.acknowledgement().unwrap()), [0, 30, 31, 61]);
 
     let partition = ListOffsetsPartition { timestamp: now + 17, ..Default::default() };
     let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions: vec![partition] }];

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use millrace_engine::{BatchIter, ProducerStamp, RecordIter, ShardCheckpoint};
+use millrace_engine::{ProducerStamp, RecordIter, ShardCheckpoint};
 
 use crate::support::{
     Broker, Filesystem, Volume, backends, batch, new_boot, wait_until, with_settings,
@@ -37,25 +37,15 @@ fn append_round(broker: &Broker, topic: &str, mut end: i64) -> i64 {
 
 /// Checks every record up to the high watermark, and returns their number.
 fn read_back(broker: &Broker, topic: &str) -> i64 {
-    let mut connection = broker.connect();
     let mut offset = 0;
-    loop {
-        let response = connection.fetch(topic, 0, offset).unwrap();
-        assert_eq!(response.error_code, 0, "{topic} at {offset}");
-        if offset == response.high_watermark {
-            return offset;
+    broker.connect().read_batches(topic, 0, 0, |view| {
+        assert_eq!(view.header.base_offset.0, offset, "{topic} has a gap");
+        for record in RecordIter::new(view.records(), view.header.record_count) {
+            assert!(record.unwrap().value.unwrap() == value_at(offset), "{topic} at {offset}");
+            offset += 1;
         }
-
-        let start = offset;
-        for view in BatchIter::new(&response.records.unwrap_or_default()) {
-            assert_eq!(view.header.base_offset.0, offset, "{topic} has a gap");
-            for record in RecordIter::new(view.records(), view.header.record_count) {
-                assert!(record.unwrap().value.unwrap() == value_at(offset), "{topic} at {offset}");
-                offset += 1;
-            }
-        }
-        assert!(offset > start, "{topic} has no record at {offset}");
-    }
+        assert_eq!(view.header.next_offset().0, offset, "{topic} has a gap");
+    })
 }
 
 fn on_each_filesystem_and_driver(test: fn(&Volume, &str)) {

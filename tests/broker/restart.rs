@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
-use millrace_net::messages::produce::ProduceRequest;
 
 use crate::support::{
     Broker, Connection, PRODUCE_VERSION, Resource, batch, env_or, produce_request, wait_until,
@@ -60,19 +59,15 @@ fn fill(connection: &mut Connection, topic: &str, mib: u64) -> i64 {
     let value = Bytes::from(vec![7_u8; usize::try_from(BATCH_BYTES).unwrap()]);
     let request = produce_request(topic, 0, batch(ProducerStamp::default(), [value]));
     let batches = ((mib << 20) / BATCH_BYTES).max(2);
-    let await_ack = |connection: &mut Connection| {
-        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
-        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
-    };
 
     for sent in 0..batches {
         connection.send(&request, PRODUCE_VERSION).expect("the broker reads");
         if sent >= UNACKNOWLEDGED_BATCHES {
-            await_ack(connection);
+            connection.acknowledgement().unwrap();
         }
     }
     for _ in 0..batches.min(UNACKNOWLEDGED_BATCHES) {
-        await_ack(connection);
+        connection.acknowledgement().unwrap();
     }
     i64::try_from(batches).unwrap()
 }

@@ -356,7 +356,7 @@ fn a_state_that_is_ahead_of_the_log_does_not_hide_new_records() {
 
 #[test]
 fn a_fenced_leader_stops_delivering_although_nothing_is_acknowledged() {
-    let mut cluster = Cluster::start_with(1, &ARGUMENTS);
+    let mut cluster = Cluster::start(1, &ARGUMENTS);
     let mut admin = cluster.node(1).connect();
     // This puts the share coordinator on the first broker.
     create_queue(&mut admin, 1, 0);
@@ -501,7 +501,7 @@ fn rejected_and_exhausted_records_go_to_a_dead_letter_topic_that_permits_it() {
 #[test]
 fn a_dead_letter_reaches_a_topic_on_another_broker() {
     let arguments = with_settings(&ARGUMENTS, &["errors.deadletterqueue.topic.name.prefix="]);
-    let mut cluster = Cluster::start_with(1, &arguments);
+    let mut cluster = Cluster::start(1, &arguments);
     let mut admin = cluster.node(1).connect();
     let topic = create_queue(&mut admin, 1, 0);
     enable_dead_letters(&mut admin);

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::Output;
 
 use millrace_engine::ProducerStamp;
-use millrace_net::messages::produce::ProduceRequest;
 
 use crate::support::{
     Broker, Connection, PRODUCE_VERSION, backends, batch, millrace, produce_request,
@@ -59,7 +58,7 @@ fn a_killed_broker_restarts_immediately_on_its_port_on_each_driver() {
             let mut connection = Connection::open(address).unwrap();
             connection.metadata().unwrap();
             broker.kill();
-            broker = Broker::start_at(address, dir.path(), &["--io-backend", backend]);
+            broker = Broker::start_on(&address.to_string(), dir.path(), &["--io-backend", backend]);
         }
     }
 }
@@ -116,8 +115,7 @@ fn many_partitions_recover_and_close_with_few_descriptors() {
         connection.send(&request, PRODUCE_VERSION).unwrap();
     }
     for _ in 0..PARTITIONS {
-        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
-        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        connection.acknowledgement().unwrap();
     }
     broker.kill();
 

@@ -3,9 +3,7 @@
 //!
 //! The `faults` feature of io/uring injects the panic. A panic on any other thread would abort the process.
 
-use millrace_engine::BatchIter;
-
-use crate::support::{Broker, Connection, Resource, single_record, wait_until};
+use crate::support::{ANY_PORT, Broker, Connection, Resource, millrace, single_record, wait_until};
 
 const KEYS: usize = 5;
 const BATCHES: usize = 40;
@@ -30,26 +28,17 @@ fn fill(connection: &mut Connection, topic: &str) {
 
 /// How many records are left in the topic.
 fn record_count(connection: &mut Connection, topic: &str) -> i32 {
-    let mut offset = 0;
     let mut count = 0;
-    loop {
-        let response = connection.fetch(topic, 0, offset).unwrap();
-        assert_eq!(response.error_code, 0);
-        for batch in BatchIter::new(&response.records.unwrap_or_default()) {
-            count += batch.header.record_count;
-            offset = batch.header.next_offset().0;
-        }
-        if offset >= response.high_watermark {
-            return count;
-        }
-    }
+    connection.read_batches(topic, 0, 0, |view| count += view.header.record_count);
+    count
 }
 
 #[test]
 fn a_worker_that_panics_is_logged_and_replaced_while_the_broker_serves() {
     let dir = tempfile::tempdir().unwrap();
     let panic_in_second_job = [("MILLRACE_FAULT_COMPUTE", "2")];
-    let mut broker = Broker::start_with_environment(&panic_in_second_job, dir.path(), &[]);
+    let mut broker =
+        Broker::try_start(millrace().envs(panic_in_second_job), ANY_PORT, dir.path(), &[]).unwrap();
     let mut connection = broker.connect();
     connection.set_configs(Resource::AllBrokers, &[("log.cleaner.backoff.ms", Some("10"))]);
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_engine::{ProducerId, ProducerStamp};
-use millrace_net::messages::produce::ProduceRequest;
 use millrace_replication::random::Random;
 use serde_json::{Value, json};
 
@@ -33,15 +32,6 @@ pub(super) fn line(number: u32) -> String {
 
 fn single_line(number: u32) -> Bytes {
     batch(ProducerStamp::default(), [line(number)])
-}
-
-fn await_acknowledgements(connection: &mut Connection, count: u32) {
-    for _ in 0..count {
-        let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION).unwrap();
-        assert!(
-            response.responses.iter().all(|topic| topic.partition_responses[0].error_code == 0)
-        );
-    }
 }
 
 fn segment_bytes(broker: &CliBroker, topic: &str, partitions: u32) -> f64 {
@@ -238,7 +228,9 @@ fn doctor_names_a_topic_with_small_batches_and_its_client() {
                 let request = produce_request("lines", 0, single_line(number));
                 agent.send(&request, PRODUCE_VERSION).unwrap();
             }
-            await_acknowledgements(&mut agent, 100);
+            for _ in 0..100 {
+                agent.acknowledgement().unwrap();
+            }
             std::thread::sleep(Duration::from_millis(50));
         }
     });

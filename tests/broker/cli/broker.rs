@@ -192,7 +192,7 @@ impl CliBroker {
 fn serve(listen: &str, data: &Path, arguments: &[&str]) -> Option<Broker> {
     let mut command = millrace();
     command.arg("serve").env_clear().stdout(Stdio::null());
-    Broker::try_start(command, listen, data, arguments)
+    Broker::try_start(&mut command, listen, data, arguments)
 }
 
 /// Returns one field of each object in an array.

@@ -78,7 +78,8 @@ impl Container {
             "--set=authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
             "--set=super.users=User:ANONYMOUS",
         ];
-        let broker = Broker::try_start(self.command(line), ANY_PORT, data.as_ref(), &arguments);
+        let broker =
+            Broker::try_start(&mut self.command(line), ANY_PORT, data.as_ref(), &arguments);
         let broker = broker.expect("the broker starts");
 
         self.ok(&format!("health --wait 60 --admin {}", broker.admin()));

@@ -38,7 +38,7 @@ fn list(
 
 #[test]
 fn list_offsets_reports_and_checks_epochs_on_leaders_and_followers() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.client().create_topic_on(PLACED, &[3, 2, 1], &[]);
     cluster.client().append(PLACED, &batch(ProducerStamp::default(), ["first epoch"]));
     cluster.node_mut(3).stop();
@@ -103,7 +103,7 @@ fn joined_nodes_share_min_isr_and_uncordon_each_other() {
 
 #[test]
 fn negative_replica_ids_read_only_committed_records() {
-    let mut cluster = Cluster::start_with(2, &["--set", "min.insync.replicas=2"]);
+    let mut cluster = Cluster::start(2, &["--set", "min.insync.replicas=2"]);
     cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
     cluster.node_mut(2).stop();
     cluster.client().await_state(PLACED, 1, 1);

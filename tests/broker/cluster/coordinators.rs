@@ -47,7 +47,7 @@ fn snapshot_end(path: &Path) -> Option<i64> {
 
 #[test]
 fn new_group_coordinator_loads_its_own_snapshot() {
-    let mut cluster = Cluster::start(NODES);
+    let mut cluster = Cluster::start(NODES, &[]);
     cluster.node(1).connect().create_topic("t", 10, &[]);
     create_internal_topic(&cluster, 0);
 
@@ -71,7 +71,7 @@ fn new_group_coordinator_loads_its_own_snapshot() {
 
 #[test]
 fn new_transaction_coordinator_needs_no_record_before_its_snapshot() {
-    let mut cluster = Cluster::start(NODES);
+    let mut cluster = Cluster::start(NODES, &[]);
     create_internal_topic(&cluster, 1);
     let init = |cluster: &Cluster, id: &str| {
         let request = InitProducerIdRequest {

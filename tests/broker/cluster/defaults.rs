@@ -44,7 +44,7 @@ fn await_value(cluster: &Cluster, topic: &str, name: &str, value: &str) {
 
 #[test]
 fn three_brokers_give_a_topic_three_replicas_while_one_is_stopped() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.node_mut(3).stop();
 
     assert_eq!(create_with_defaults(&mut cluster.node(1).connect(), "logs"), 3);
@@ -54,7 +54,7 @@ fn three_brokers_give_a_topic_three_replicas_while_one_is_stopped() {
 
 #[test]
 fn a_drained_broker_does_not_count_toward_three_replicas() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start(3, &[]);
     let mut connection = cluster.node(1).connect();
     connection.set_configs(Resource::AllBrokers, &[("millrace.drained.nodes", Some("3"))]);
 
@@ -69,7 +69,7 @@ fn a_topic_that_is_created_while_the_cluster_forms_gets_three_replicas() {
     // The nodes must outlive all requests.
     let nodes = concurrently(addresses, |address| {
         let dir = tempfile::tempdir().unwrap();
-        let broker = Broker::start_at(address, dir.path(), &["--join", &join]);
+        let broker = Broker::start_on(&address.to_string(), dir.path(), &["--join", &join]);
         let replicas = create_with_defaults(&mut broker.connect(), &format!("t{}", address.port()));
         (replicas, broker, dir)
     });
@@ -79,7 +79,7 @@ fn a_topic_that_is_created_while_the_cluster_forms_gets_three_replicas() {
 
 #[test]
 fn only_a_topic_with_three_replicas_needs_two_in_sync() {
-    let mut cluster = Cluster::start(5);
+    let mut cluster = Cluster::start(5, &[]);
     cluster.client().create_topic_on("three", &[1, 4, 5], &[]);
     cluster.client().create_topic_on("two", &[1, 4], &[]);
     await_value(&cluster, "three", MIN_ISR, "2");
@@ -103,7 +103,7 @@ fn only_a_topic_with_three_replicas_needs_two_in_sync() {
 fn retention_follows_the_files_only_when_they_agree() {
     let month = ["--set", "log.retention.hours=720"];
     let hour = ["--set", "log.retention.hours=1"];
-    let mut cluster = Cluster::start_with(3, &month);
+    let mut cluster = Cluster::start(3, &month);
     cluster.client().create_topic("logs", 1, &[]);
 
     cluster.add(NodeConfig::new(&[]));
@@ -111,7 +111,10 @@ fn retention_follows_the_files_only_when_they_agree() {
 
     for id in 1..=3 {
         await_value(&cluster, "logs", "retention.ms", MONTH_MS);
-        cluster.node_mut(id).reconfigure(&hour);
+        let node = cluster.node_mut(id);
+        node.stop();
+        node.config.arguments = hour.iter().map(ToString::to_string).collect();
+        node.restart();
         cluster.await_formed();
     }
     await_value(&cluster, "logs", "retention.ms", "3600000");

@@ -54,7 +54,7 @@ fn follower_ends_its_long_poll_for_a_further_partition() {
         "replica.socket.timeout.ms=600000",
         "millrace.shards=1",
     ];
-    let cluster = Cluster::start_with(2, &with_settings(&[], &settings));
+    let cluster = Cluster::start(2, &with_settings(&[], &settings));
 
     let records = batch(ProducerStamp::default(), ["record"]);
     cluster.client().create_topic_on(PLACED, &[1, 2], &[]);

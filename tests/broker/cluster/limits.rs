@@ -66,17 +66,21 @@ fn restart_under_limit(mut cluster: Cluster, settings: &[(&str, Option<&str>)], 
 
 #[test]
 fn nodes_rejoin_above_max_connections() {
-    restart_under_limit(Cluster::start(3), &[("max.connections", Some("2"))], 10);
+    restart_under_limit(Cluster::start(3, &[]), &[("max.connections", Some("2"))], 10);
 }
 
 #[test]
 fn nodes_rejoin_above_the_limit_of_their_address() {
-    restart_under_limit(Cluster::start(3), &[("max.connections.per.ip", Some("2"))], 10);
+    restart_under_limit(Cluster::start(3, &[]), &[("max.connections.per.ip", Some("2"))], 10);
 }
 
 #[test]
 fn nodes_rejoin_above_the_creation_rate() {
-    restart_under_limit(Cluster::start(3), &[("max.connection.creation.rate", Some("1"))], 200);
+    restart_under_limit(
+        Cluster::start(3, &[]),
+        &[("max.connection.creation.rate", Some("1"))],
+        200,
+    );
 }
 
 #[test]
@@ -89,7 +93,7 @@ fn nodes_rejoin_when_clients_have_used_up_their_descriptors() {
 
 #[test]
 fn a_waiting_client_is_served_when_the_limit_rises() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::start(2, &[]);
     let mut admitted = cluster.node(1).connect();
     admitted.set_configs(Resource::AllBrokers, &[("max.connections", Some("1"))]);
 

@@ -39,7 +39,7 @@ fn produce(cluster: &Cluster, value: impl AsRef<[u8]>) {
 
 /// Broker 2 commits a record alone and stops. Broker 3, which lacks it, is elected uncleanly.
 fn elect_a_stale_leader() -> Cluster {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.client().create_topic_on(PLACED, &[2, 3], &[]);
 
     cluster.node_mut(3).stop();
@@ -98,7 +98,7 @@ fn replaced_records_above_an_outdated_high_watermark_are_kept_in_a_stray_directo
 
 #[test]
 fn records_above_an_outdated_high_watermark_are_kept_if_the_leader_has_older_ones_there() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.client().create_topic_on(PLACED, &[3, 2], &[]);
 
     cluster.node_mut(2).stop();
@@ -130,7 +130,7 @@ fn assert_replaced_record_is_kept(mut cluster: Cluster) {
 #[test]
 fn removing_a_throttle_wakes_the_follower() {
     const RATE: &str = "follower.replication.throttled.rate";
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::start(2, &[]);
     cluster.client().create_topic_on(PLACED, &[1, 2], &[]);
     let mut admin = cluster.node(1).connect();
     admin.set_configs(

@@ -5,12 +5,12 @@ use std::time::Duration;
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::produce::ProduceRequest;
 
-use crate::support::{Cluster, PLACED, batch, metrics, millrace, produce_request, wait_until};
+use crate::support::{Cluster, PLACED, batch, metrics, produce_request, wait_until};
 
 #[test]
 fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
     // An explicit session keeps the controller from fencing the silent follower.
-    let mut cluster = Cluster::start_with(3, &["--set", "broker.session.timeout.ms=600000"]);
+    let mut cluster = Cluster::start(3, &["--set", "broker.session.timeout.ms=600000"]);
     cluster.client().create_topic_on(PLACED, &[1, 2, 3], &[("min.insync.replicas", "2")]);
     let client = cluster.node(1).client();
     let records = batch(ProducerStamp::default(), ["record"]);
@@ -30,9 +30,9 @@ fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
     wait_until("the metrics name the follower", || {
         metrics(&leader.admin()).contains("millrace_follower_slow_delay_seconds{follower=\"3\"}")
     });
-    let doctor = ["doctor", "-b", &leader.address.to_string(), "--admin", &leader.admin()];
+    let doctor = format!("doctor --admin {}", leader.admin());
     wait_until("doctor names the follower", || {
-        let output = millrace().args(doctor).output().unwrap();
+        let output = leader.command(&doctor).output().unwrap();
         String::from_utf8_lossy(&output.stdout).contains("broker 3 has been slow for")
     });
 
@@ -43,7 +43,7 @@ fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
 
 #[test]
 fn leader_without_a_controller_acknowledges_only_what_its_follower_has() {
-    let mut cluster = Cluster::start(5);
+    let mut cluster = Cluster::start(5, &[]);
     let (controller, _) = cluster.quorum().unwrap();
     let replicas: Vec<i32> = (1..=5).filter(|id| *id != controller).take(2).collect();
     cluster.client().create_topic_on(PLACED, &replicas, &[]);

@@ -3,8 +3,7 @@
 use millrace_engine::ProducerStamp;
 
 use crate::support::{
-    Cluster, Filesystem, NodeConfig, PLACED, PartitionState, Volume, admin_get, batch, millrace,
-    wait_until,
+    Cluster, Filesystem, NodeConfig, PLACED, PartitionState, Volume, admin_get, batch, wait_until,
 };
 
 #[test]
@@ -34,16 +33,8 @@ fn node_with_frozen_disk_gives_up_its_partitions_and_returns() {
         stalled.client().state(PLACED, 0) != Some(PartitionState { leader: 3, in_sync: 3 })
     });
 
-    let doctor = millrace()
-        .args([
-            "doctor",
-            "-b",
-            &healthy.address.to_string(),
-            "--admin",
-            &stalled.admin(),
-            "--timeout",
-            "60",
-        ])
+    let doctor = healthy
+        .command(&format!("doctor --admin {} --timeout 60", stalled.admin()))
         .output()
         .unwrap();
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("disk-stalled"), "{doctor:?}");

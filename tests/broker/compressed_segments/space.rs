@@ -8,15 +8,13 @@ use millrace_net::ErrorCode;
 use super::{SETTING, TOPIC, append, await_compressed, config, files, read_from, start, value_at};
 use crate::full_disk::occupy;
 use crate::support::{
-    Broker, Cluster, Filesystem, Resource, Volume, batch, corrupt_middle, millrace, single_record,
+    Broker, Cluster, Filesystem, Resource, Volume, batch, corrupt_middle, single_record,
     wait_until, with_settings,
 };
 
 /// Returns all output of a command.
 fn cli(broker: &Broker, words: &str) -> String {
-    let mut command = millrace();
-    let output = command.args(words.split(' ')).arg("-b").arg(broker.address.to_string()).output();
-    let output = output.unwrap();
+    let output = broker.command(words).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 

@@ -15,7 +15,7 @@ use millrace_net::messages::renew_delegation_token::RenewDelegationTokenRequest;
 use socket2::{Domain, Socket, Type};
 
 use super::{await_line, lines_with, start_cluster};
-use crate::support::{ANY_PORT, Broker, Connection, Resource, millrace, wait_until, with_settings};
+use crate::support::{ANY_PORT, Broker, Connection, Resource, wait_until, with_settings};
 
 const LISTENERS: &str = "SASL_PLAINTEXT://127.0.0.1:0";
 /// Every secret in these tests contains this text.
@@ -139,9 +139,8 @@ fn each_command_that_changes_something_is_logged() {
         ("group delete-offsets g --topic new", "deleted the offset of group \"g\" for new-0"),
         ("group delete g", "deleted group \"g\""),
     ] {
-        let output = millrace()
-            .args(command.split(' '))
-            .args(["-b", &broker.address.to_string()])
+        let output = broker
+            .command(command)
             .env("MILLRACE_COMMAND_CONFIG", "client")
             .current_dir(dir.path())
             .output()

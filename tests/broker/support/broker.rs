@@ -2,10 +2,10 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::{Deref, DerefMut};
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use super::ports::Reservations;
 use super::process::{file_limiter, launched_by};
@@ -27,6 +27,20 @@ pub(crate) struct Broker {
     log: Arc<Mutex<Vec<String>>>,
 }
 
+impl Deref for Broker {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
+    }
+}
+
+impl DerefMut for Broker {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
+    }
+}
+
 impl Broker {
     /// Starts a broker on `dir` and waits until it listens.
     pub(crate) fn start(dir: &Path, arguments: &[&str]) -> Self {
@@ -35,34 +49,18 @@ impl Broker {
 
     /// Starts a broker with these listeners.
     pub(crate) fn start_on(listeners: &str, dir: &Path, arguments: &[&str]) -> Self {
-        Self::try_start(millrace(), listeners, dir, arguments).expect("the broker starts")
-    }
-
-    /// Starts a broker on the address of an earlier one.
-    pub(crate) fn start_at(address: SocketAddr, dir: &Path, arguments: &[&str]) -> Self {
-        Self::start_on(&address.to_string(), dir, arguments)
+        Self::try_start(&mut millrace(), listeners, dir, arguments).expect("the broker starts")
     }
 
     /// Starts a broker with a limit on open files.
     pub(crate) fn start_with_files(files_max: u32, dir: &Path, arguments: &[&str]) -> Self {
-        let command = launched_by(&file_limiter(files_max), MILLRACE);
-        Self::try_start(command, ANY_PORT, dir, arguments).expect("the broker starts")
-    }
-
-    /// Starts a broker with these environment variables.
-    pub(crate) fn start_with_environment(
-        variables: &[(&str, &str)],
-        dir: &Path,
-        arguments: &[&str],
-    ) -> Self {
-        let mut command = millrace();
-        command.envs(variables.iter().copied());
-        Self::try_start(command, ANY_PORT, dir, arguments).expect("the broker starts")
+        let mut command = launched_by(&file_limiter(files_max), MILLRACE);
+        Self::try_start(&mut command, ANY_PORT, dir, arguments).expect("the broker starts")
     }
 
     /// Runs `command` as a broker. If it exits before it listens, this prints its log and returns `None`.
     pub(crate) fn try_start(
-        mut command: Command,
+        command: &mut Command,
         listeners: &str,
         dir: &Path,
         arguments: &[&str],
@@ -95,6 +93,13 @@ impl Broker {
         Connection::open(self.address).expect("the broker accepts connections")
     }
 
+    /// Returns a command against this broker. Spaces separate the arguments in `line`.
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let mut command = millrace();
+        command.args(line.split(' ')).args(["-b", &self.address.to_string()]);
+        command
+    }
+
     /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(self) {
         drop(self);
@@ -104,20 +109,6 @@ impl Broker {
     pub(crate) fn stop(mut self) -> bool {
         self.signal("TERM");
         self.wait().success()
-    }
-
-    /// See [`Process::signal`].
-    pub(crate) fn signal(&self, name: &str) {
-        self.process.signal(name);
-    }
-
-    /// Waits for the process to exit.
-    pub(crate) fn wait(&mut self) -> ExitStatus {
-        self.process.wait()
-    }
-
-    pub(crate) fn is_up(&mut self) -> bool {
-        self.process.exit_status().is_none()
     }
 
     /// Returns the lines of the log so far.
@@ -167,20 +158,6 @@ impl Broker {
     pub(crate) fn sample(&self, series: &str) -> u64 {
         let text = metrics(&self.admin());
         text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).expect(series)
-    }
-
-    /// Returns the resident anonymous memory.
-    pub(crate) fn memory_bytes(&self) -> u64 {
-        self.process.status_bytes("RssAnon:")
-    }
-
-    /// Returns the peak resident memory.
-    pub(crate) fn peak_bytes(&self) -> u64 {
-        self.process.status_bytes("VmHWM:")
-    }
-
-    pub(crate) fn cpu_time(&self) -> Duration {
-        self.process.cpu_time()
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use bytes::Bytes;
 use millrace_client::{Credentials, ErrorKind, Security};
+use millrace_engine::{BatchIter, BatchView};
 use millrace_net::Request;
 use millrace_net::header::read_response;
 use millrace_net::messages::alter_client_quotas::{
@@ -277,6 +278,44 @@ impl Connection {
         wait_until_eq("the error code of the write", 0, || {
             self.produce(topic, partition, records.clone()).unwrap().error_code
         });
+    }
+
+    /// Receives the response to a produce request that was sent earlier, and asserts that it has no error.
+    /// Returns the base offset of its first partition.
+    #[track_caller]
+    pub(crate) fn acknowledgement(&mut self) -> std::io::Result<i64> {
+        let response = self.receive::<ProduceRequest>(PRODUCE_VERSION)?;
+        for result in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
+            assert_eq!(result.error_code, 0, "{:?}", result.error_message);
+        }
+        Ok(response.responses[0].partition_responses[0].base_offset)
+    }
+
+    /// Reads a partition from `offset` to its high watermark, and returns the offset that follows. Every fetch
+    /// must make progress, and every batch must have a valid CRC.
+    #[track_caller]
+    pub(crate) fn read_batches(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        mut offset: i64,
+        mut on_batch: impl FnMut(&BatchView<'_>),
+    ) -> i64 {
+        loop {
+            let response = self.fetch(topic, partition, offset).unwrap();
+            assert_eq!(response.error_code, 0, "{topic}-{partition} at offset {offset}");
+            if offset >= response.high_watermark {
+                return offset;
+            }
+
+            let start = offset;
+            for view in BatchIter::new(&response.records.unwrap_or_default()) {
+                assert!(view.has_valid_crc(), "{topic}-{partition}: wrong CRC at {offset}");
+                on_batch(&view);
+                offset = view.header.next_offset().0;
+            }
+            assert!(offset > start, "{topic}-{partition} has no record at {start}");
+        }
     }
 
     /// Fetches from one partition, without waiting.

@@ -28,12 +28,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn start(count: usize) -> Self {
-        Self::start_with(count, &[])
-    }
-
     /// Starts nodes that all have these arguments.
-    pub(crate) fn start_with(count: usize, arguments: &[&str]) -> Self {
+    pub(crate) fn start(count: usize, arguments: &[&str]) -> Self {
         Self::of((0..count).map(|_| NodeConfig::new(arguments)))
     }
 
@@ -102,7 +98,7 @@ impl Cluster {
 
     /// Returns the nodes that are neither down nor paused.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|node| node.is_running())
+        self.nodes.iter().filter(|node| node.is_running)
     }
 
     /// Returns a client that knows the nodes that are running now.
@@ -201,7 +197,7 @@ pub(crate) fn concurrently<I: Send, T: Send>(
 
 #[test]
 fn records_survive_the_loss_of_their_leader() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.client().create_topic("logs", 1, &[]);
     let sent = cluster.client().produce("logs", 100);
 

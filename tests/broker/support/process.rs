@@ -86,8 +86,22 @@ impl Process {
         self.child.try_wait().unwrap()
     }
 
+    pub(crate) fn is_up(&mut self) -> bool {
+        self.exit_status().is_none()
+    }
+
+    /// Returns the resident anonymous memory.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.status_bytes("RssAnon:")
+    }
+
+    /// Returns the peak resident memory.
+    pub(crate) fn peak_bytes(&self) -> u64 {
+        self.status_bytes("VmHWM:")
+    }
+
     /// Returns a memory size from `/proc/PID/status`.
-    pub(super) fn status_bytes(&self, field: &str) -> u64 {
+    fn status_bytes(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let line = status.lines().find(|line| line.starts_with(field)).expect(field);
         let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
@@ -95,7 +109,7 @@ impl Process {
     }
 
     /// Returns the sum of user and system time.
-    pub(super) fn cpu_time(&self) -> Duration {
+    pub(crate) fn cpu_time(&self) -> Duration {
         const TICK_MS: u64 = 10;
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id())).unwrap();
 

@@ -128,12 +128,6 @@ impl Volume {
         rustix::fs::syncfs(File::open(&self.path).unwrap()).unwrap();
     }
 
-    /// Writes all files back and drops them from the page cache.
-    pub(crate) fn evict(&self) {
-        self.sync();
-        evict_tree(&self.path);
-    }
-
     /// Blocks all writes until the result is dropped.
     pub(crate) fn freeze(&self) -> Freeze<'_> {
         run(Command::new("fsfreeze").arg("--freeze").arg(&self.path));
@@ -180,16 +174,5 @@ pub(crate) struct Freeze<'a>(&'a Volume);
 impl Drop for Freeze<'_> {
     fn drop(&mut self) {
         succeeds(Command::new("fsfreeze").arg("--unfreeze").arg(self.0.path()));
-    }
-}
-
-/// Skips the files that a broker deletes meanwhile.
-fn evict_tree(path: &Path) {
-    if let Ok(entries) = std::fs::read_dir(path) {
-        for entry in entries.flatten() {
-            evict_tree(&entry.path());
-        }
-    } else if let Ok(file) = File::open(path) {
-        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
     }
 }

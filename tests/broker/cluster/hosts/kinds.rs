@@ -57,7 +57,7 @@ impl Site {
             command.args(arguments.iter().map(|text| text.replace("{host}", &host.to_string())));
             let directory = self.directory.path().join(id.to_string());
             let admin = format!("{}:0", self.network.hosts[host - 1].ip);
-            Broker::try_start(command, listeners, &directory, &["--admin", &admin])
+            Broker::try_start(&mut command, listeners, &directory, &["--admin", &admin])
                 .expect("the node starts")
         };
 

@@ -1,6 +1,6 @@
 //! A member of a cluster, which keeps its address and its data across restarts.
 
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -16,7 +16,8 @@ pub(crate) struct NodeConfig {
     launcher: Vec<String>,
     program: String,
     listener: String,
-    arguments: Vec<String>,
+    /// A test may change them before a restart.
+    pub(crate) arguments: Vec<String>,
     dir: PathBuf,
     _temporary: TempDir,
 }
@@ -61,19 +62,21 @@ impl NodeConfig {
     }
 
     fn start(&self, seeds: Option<&str>) -> Broker {
-        let command = launched_by(&self.launcher, &self.program);
+        let mut command = launched_by(&self.launcher, &self.program);
         let join = seeds.into_iter().flat_map(|seeds| ["--join", seeds]);
         let arguments: Vec<_> = self.arguments.iter().map(String::as_str).chain(join).collect();
-        Broker::try_start(command, &self.listener, &self.dir, &arguments).expect("the node starts")
+        Broker::try_start(&mut command, &self.listener, &self.dir, &arguments)
+            .expect("the node starts")
     }
 }
 
 /// It dereferences to its latest process, whose log remains after it has ended.
 pub(crate) struct Node {
     broker: Broker,
-    config: NodeConfig,
+    pub(crate) config: NodeConfig,
     pub(super) id: i32,
-    is_running: bool,
+    /// Whether the test has neither ended nor paused the node.
+    pub(super) is_running: bool,
 }
 
 impl Deref for Node {
@@ -81,6 +84,12 @@ impl Deref for Node {
 
     fn deref(&self) -> &Broker {
         &self.broker
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut Broker {
+        &mut self.broker
     }
 }
 
@@ -100,15 +109,6 @@ impl Node {
 
     pub(crate) fn dir(&self) -> &Path {
         &self.config.dir
-    }
-
-    /// Returns whether the test has neither ended nor paused the node.
-    pub(crate) const fn is_running(&self) -> bool {
-        self.is_running
-    }
-
-    pub(crate) fn has_exited(&mut self) -> bool {
-        !self.broker.is_up()
     }
 
     /// Returns a client that relies on this node's metadata alone.
@@ -143,13 +143,6 @@ impl Node {
     pub(crate) fn restart(&mut self) {
         self.broker = self.config.start(None);
         self.is_running = true;
-    }
-
-    /// Stops the node, and starts it with other arguments.
-    pub(crate) fn reconfigure(&mut self, arguments: &[&str]) {
-        self.stop();
-        self.config.arguments = arguments.iter().map(|&argument| argument.to_owned()).collect();
-        self.restart();
     }
 
     pub(crate) fn pause(&mut self) {

@@ -2,8 +2,8 @@
 
 #![forbid(unsafe_code)]
 
-use millrace_broker::config::tables::broker_key;
-use millrace_broker::config::{Inputs, load};
+use millrace_config::tables::broker_key;
+use millrace_config::{Inputs, load};
 
 const SERVER: &str = include_str!("server.properties");
 const CONTAINER: &str = include_str!("container.properties");

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use millrace::config::{Loaded, Origin};
+use millrace_config::{Loaded, Origin};
 
 /// The file that the image's default command passes to `--config`.
 const CONFIG: &str = "/etc/millrace/server.properties";

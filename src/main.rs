@@ -14,17 +14,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use millrace::admin::{Admin, MetricSources};
-use millrace::config::decode::decode;
-use millrace::config::{
+use millrace_cli::{Arguments, Command, Dev, Serve};
+use millrace_config::{
     BrokerConfig, Flags, Inputs, Loaded, TABLES, env, load, logging_despite_errors,
 };
-use millrace::logging::{self, target};
-use millrace::server::{Bound, Machine, Server};
-use millrace::startup;
-use millrace::startup::founding::StartPlan;
-use millrace_cli::{Arguments, Command, Dev, Serve};
+use millrace_logging::target;
+use millrace_properties::decode::decode;
 use millrace_replication::random::Random;
+use millrace_server::admin::{Admin, MetricSources};
+use millrace_server::startup::founding::StartPlan;
+use millrace_server::{Bound, Machine, Server, startup};
 use millrace_text::version;
 use millrace_uring::MapLargeBlocks;
 use mimalloc::MiMalloc;
@@ -53,7 +52,7 @@ const JOIN: &str = "millrace.join";
 
 fn main() -> ExitCode {
     version::set_commit(COMMIT);
-    logging::log_panics();
+    millrace_logging::log_panics();
     millrace_uring::abort_on_panic();
     exit_on_signals_as_init();
 
@@ -80,7 +79,7 @@ fn serve(mut flags: Serve) -> ExitCode {
         return serve(Serve { data_dir: Some(volume), ..flags });
     }
 
-    logging::init(&loaded.config.logging);
+    millrace_logging::init(&loaded.config.logging);
     if flags.check_config {
         return check_config(&loaded);
     }
@@ -101,7 +100,7 @@ fn develop(dev: Dev) -> ExitCode {
         Err(error) => return refuse_config(&error),
     };
 
-    logging::init(&loaded.config.logging);
+    millrace_logging::init(&loaded.config.logging);
     if let Some(Err(error)) = broker.flags().data_dir.map(hangup::delete_on_hangup) {
         warn!(target: target::SERVER, %error, "SIGHUP will not delete the data");
     }
@@ -113,14 +112,14 @@ fn exit_status(result: Result<(), Box<dyn Error>>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            logging::fatal(&format!("stopped: {error}"));
+            millrace_logging::fatal(&format!("stopped: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
 fn refuse_config(error: &dyn std::fmt::Display) -> ExitCode {
-    logging::fatal(&format!("configuration refused: {error}"));
+    millrace_logging::fatal(&format!("configuration refused: {error}"));
     ExitCode::from(EXIT_CONFIG)
 }
 
@@ -133,7 +132,7 @@ fn check_config(loaded: &Loaded) -> ExitCode {
         return refuse_config(&error);
     }
 
-    logging::flush();
+    millrace_logging::flush();
     // The exit status is the result, even if standard output is closed.
     let _ = writeln!(io::stdout(), "the configuration is valid");
     ExitCode::SUCCESS
@@ -227,7 +226,7 @@ fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
     };
 
     let mut loaded =
-        load(&inputs).inspect_err(|_| logging::init(&logging_despite_errors(&inputs)))?;
+        load(&inputs).inspect_err(|_| millrace_logging::init(&logging_despite_errors(&inputs)))?;
     if !ignored.is_empty() {
         loaded.warnings.push(format!("millrace dev ignores {}", ignored.join(", ")));
     }
@@ -348,7 +347,7 @@ fn read_config_with_id(mut flags: Serve, node_id: i32) -> Result<Loaded, Box<dyn
 
 /// Replaces this process by a new one with the same arguments. Returns only if that fails.
 fn restart() -> io::Error {
-    logging::flush();
+    millrace_logging::flush();
     match millrace_uring::sys::unblock_stop_signals().and_then(|()| std::env::current_exe()) {
         Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
         Err(error) => error,
@@ -418,7 +417,7 @@ fn run(
     }
 
     info!(target: target::SERVER, "stopped cleanly");
-    logging::flush();
+    millrace_logging::flush();
     Ok(())
 }
 

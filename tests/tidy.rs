@@ -28,145 +28,18 @@ const LAYERS: &[&str] = &[
 
 /// Each crate's directory, and the workspace crates that it may import outside tests.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
-    ("io", &[]),
-    ("net/wire", &[]),
-    ("engine", &["millrace-io", "millrace-wire"]),
-    ("engine/blocks", &["millrace-engine", "millrace-io"]),
-    ("tier/store", &["millrace-io", "millrace-properties", "millrace-tls"]),
-    (
-        "tier",
-        &[
-            "millrace-blocks",
-            "millrace-engine",
-            "millrace-groups",
-            "millrace-io",
-            "millrace-quorum",
-            "millrace-replication",
-            "millrace-share",
-            "millrace-wire",
-        ],
-    ),
-    ("io/uring", &["millrace-host", "millrace-io", "millrace-tcp"]),
-    ("net", &["millrace-io", "millrace-wire"]),
-    (
-        "cli",
-        &[
-            "millrace-authorizer",
-            "millrace-balance",
-            "millrace-blocks",
-            "millrace-client",
-            "millrace-engine",
-            "millrace-host",
-            "millrace-host-checks",
-            "millrace-io",
-            "millrace-mirror",
-            "millrace-net",
-            "millrace-properties",
-            "millrace-quorum",
-            "millrace-replication",
-            "millrace-sasl",
-            "millrace-status",
-            "millrace-store",
-            "millrace-text",
-            "millrace-tier",
-            "millrace-tls",
-            "millrace-tuning",
-            "millrace-uring",
-            "millrace-wire",
-        ],
-    ),
-    (
-        "net/client",
-        &[
-            "millrace-io",
-            "millrace-net",
-            "millrace-properties",
-            "millrace-sasl",
-            "millrace-tcp",
-            "millrace-text",
-            "millrace-tls",
-            "millrace-wire",
-        ],
-    ),
-    ("net/codegen", &[]),
-    ("text/properties", &[]),
-    ("net/sasl", &[]),
-    ("io/host", &[]),
-    ("io/tcp", &[]),
-    ("text", &[]),
-    ("net/tls", &["millrace-io", "millrace-text"]),
-    ("replication", &["millrace-io", "millrace-properties", "millrace-wire"]),
-    ("replication/authorizer", &["millrace-replication"]),
-    ("replication/balance", &["millrace-replication", "millrace-wire"]),
-    ("status", &[]),
-    (
-        "replication/mirror",
-        &["millrace-net", "millrace-replication", "millrace-text", "millrace-wire"],
-    ),
-    (
-        "replication/quorum",
-        &[
-            "millrace-engine",
-            "millrace-io",
-            "millrace-net",
-            "millrace-replication",
-            "millrace-wire",
-        ],
-    ),
-    (
-        "coordinators/share",
-        &["millrace-io", "millrace-net", "millrace-replication", "millrace-wire"],
-    ),
-    ("coordinators/transactions", &["millrace-io", "millrace-net", "millrace-wire"]),
-    (
-        "coordinators/groups",
-        &[
-            "millrace-engine",
-            "millrace-io",
-            "millrace-net",
-            "millrace-replication",
-            "millrace-text",
-            "millrace-wire",
-        ],
-    ),
     (
         ".",
         &[
-            "millrace-broker",
             "millrace-cli",
+            "millrace-config",
             "millrace-host",
-            "millrace-replication",
-            "millrace-text",
-            "millrace-uring",
-        ],
-    ),
-    (
-        "broker",
-        &[
-            "millrace-authorizer",
-            "millrace-balance",
-            "millrace-blocks",
-            "millrace-client",
-            "millrace-engine",
-            "millrace-groups",
-            "millrace-host",
-            "millrace-host-checks",
-            "millrace-io",
-            "millrace-mirror",
-            "millrace-net",
+            "millrace-logging",
             "millrace-properties",
-            "millrace-quorum",
             "millrace-replication",
-            "millrace-sasl",
-            "millrace-share",
-            "millrace-status",
-            "millrace-store",
+            "millrace-server",
             "millrace-text",
-            "millrace-tier",
-            "millrace-tls",
-            "millrace-transactions",
             "millrace-uring",
-            "millrace-wire",
         ],
     ),
     (
@@ -198,51 +71,236 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
-    ("deploy", &["millrace-cli"]),
-    ("tuning", &["millrace-host", "millrace-host-checks", "millrace-load", "millrace-uring"]),
     (
-        "tests/fuzz",
+        "broker/config",
         &[
+            "millrace-authorizer",
+            "millrace-balance",
+            "millrace-client",
+            "millrace-io",
+            "millrace-logging",
+            "millrace-net",
+            "millrace-properties",
+            "millrace-quorum",
+            "millrace-replication",
+            "millrace-sasl",
+            "millrace-status",
+            "millrace-store",
+            "millrace-text",
+            "millrace-tls",
+            "millrace-wire",
+        ],
+    ),
+    ("broker/logging", &["millrace-text"]),
+    (
+        "broker/server",
+        &[
+            "millrace-authorizer",
+            "millrace-client",
+            "millrace-config",
+            "millrace-engine",
+            "millrace-groups",
+            "millrace-host",
+            "millrace-host-checks",
+            "millrace-io",
+            "millrace-logging",
+            "millrace-mirror",
+            "millrace-net",
+            "millrace-quorum",
+            "millrace-replication",
+            "millrace-sasl",
+            "millrace-shard",
+            "millrace-share",
+            "millrace-status",
+            "millrace-store",
+            "millrace-text",
+            "millrace-tier",
+            "millrace-tls",
+            "millrace-transactions",
+            "millrace-uring",
+            "millrace-wire",
+        ],
+    ),
+    (
+        "broker/shard",
+        &[
+            "millrace-authorizer",
+            "millrace-balance",
             "millrace-blocks",
-            "millrace-broker",
-            "millrace-codegen",
+            "millrace-client",
+            "millrace-config",
+            "millrace-engine",
+            "millrace-groups",
+            "millrace-host",
+            "millrace-host-checks",
+            "millrace-io",
+            "millrace-logging",
+            "millrace-mirror",
+            "millrace-net",
+            "millrace-quorum",
+            "millrace-replication",
+            "millrace-sasl",
+            "millrace-share",
+            "millrace-status",
+            "millrace-store",
+            "millrace-text",
+            "millrace-tier",
+            "millrace-tls",
+            "millrace-transactions",
+            "millrace-uring",
+            "millrace-wire",
+        ],
+    ),
+    (
+        "cli",
+        &[
+            "millrace-authorizer",
+            "millrace-balance",
+            "millrace-blocks",
+            "millrace-client",
+            "millrace-engine",
+            "millrace-host",
+            "millrace-host-checks",
+            "millrace-io",
+            "millrace-mirror",
+            "millrace-net",
+            "millrace-properties",
+            "millrace-quorum",
+            "millrace-replication",
+            "millrace-sasl",
+            "millrace-status",
+            "millrace-store",
+            "millrace-text",
+            "millrace-tier",
+            "millrace-tls",
+            "millrace-tuning",
+            "millrace-uring",
+            "millrace-wire",
+        ],
+    ),
+    (
+        "coordinators/groups",
+        &[
             "millrace-engine",
             "millrace-io",
             "millrace-net",
             "millrace-replication",
+            "millrace-text",
+            "millrace-wire",
+        ],
+    ),
+    (
+        "coordinators/share",
+        &["millrace-io", "millrace-net", "millrace-replication", "millrace-wire"],
+    ),
+    ("coordinators/transactions", &["millrace-io", "millrace-net", "millrace-wire"]),
+    ("deploy", &["millrace-cli"]),
+    ("engine", &["millrace-io", "millrace-wire"]),
+    ("engine/blocks", &["millrace-engine", "millrace-io"]),
+    ("io", &[]),
+    ("io/host", &[]),
+    ("io/tcp", &[]),
+    ("io/uring", &["millrace-host", "millrace-io", "millrace-tcp"]),
+    ("net", &["millrace-io", "millrace-wire"]),
+    (
+        "net/client",
+        &[
+            "millrace-io",
+            "millrace-net",
+            "millrace-properties",
             "millrace-sasl",
+            "millrace-tcp",
+            "millrace-text",
+            "millrace-tls",
+            "millrace-wire",
+        ],
+    ),
+    ("net/codegen", &[]),
+    ("net/sasl", &[]),
+    ("net/tls", &["millrace-io", "millrace-text"]),
+    ("net/wire", &[]),
+    ("replication", &["millrace-properties", "millrace-wire"]),
+    ("replication/authorizer", &["millrace-replication"]),
+    ("replication/balance", &["millrace-replication", "millrace-wire"]),
+    (
+        "replication/mirror",
+        &["millrace-net", "millrace-replication", "millrace-text", "millrace-wire"],
+    ),
+    (
+        "replication/quorum",
+        &[
+            "millrace-engine",
+            "millrace-io",
+            "millrace-net",
+            "millrace-replication",
+            "millrace-wire",
+        ],
+    ),
+    ("status", &[]),
+    (
+        "tests/fuzz",
+        &[
+            "millrace-blocks",
+            "millrace-codegen",
+            "millrace-config",
+            "millrace-engine",
+            "millrace-groups",
+            "millrace-io",
+            "millrace-net",
+            "millrace-replication",
+            "millrace-sasl",
+            "millrace-server",
+            "millrace-shard",
             "millrace-tier",
             "millrace-tls",
             "millrace-wire",
         ],
     ),
-    ("tests/skip", &[]),
-    ("tuning/checks", &["millrace-host", "millrace-net", "millrace-uring"]),
-    ("tests/world", &["millrace-io", "millrace-tls"]),
+    ("tests/oracle", &[]),
     (
         "tests/sim",
         &[
             "millrace-authorizer",
             "millrace-balance",
             "millrace-blocks",
-            "millrace-broker",
             "millrace-codegen",
+            "millrace-config",
             "millrace-engine",
             "millrace-groups",
             "millrace-io",
+            "millrace-logging",
             "millrace-mirror",
             "millrace-net",
             "millrace-quorum",
             "millrace-replication",
+            "millrace-shard",
             "millrace-tier",
             "millrace-tls",
             "millrace-transactions",
-            "millrace-uring",
             "millrace-wire",
             "millrace-world",
         ],
     ),
-    ("tests/oracle", &["millrace-engine", "millrace-io", "millrace-net", "millrace-wire"]),
+    ("tests/skip", &[]),
+    ("tests/world", &["millrace-io", "millrace-tls"]),
+    ("text", &[]),
+    ("text/properties", &[]),
+    (
+        "tier",
+        &[
+            "millrace-blocks",
+            "millrace-engine",
+            "millrace-groups",
+            "millrace-io",
+            "millrace-quorum",
+            "millrace-replication",
+            "millrace-share",
+            "millrace-wire",
+        ],
+    ),
+    ("tier/store", &["millrace-io", "millrace-properties", "millrace-tls"]),
+    ("tuning", &["millrace-host", "millrace-host-checks", "millrace-load", "millrace-uring"]),
+    ("tuning/checks", &["millrace-host", "millrace-net", "millrace-uring"]),
 ];
 
 /// Each component of a shard, and the other components that it may import.
@@ -524,31 +582,36 @@ fn paths(text: &str) -> Vec<String> {
 
 #[test]
 fn shard_components_import_only_the_components_below_them() {
-    let directory = root().join("broker/src/shard");
+    let directory = root().join("broker/shard/src");
     let files = rust_files(&directory);
     assert!(files.len() > 100, "the shard's files were not found");
 
     for path in files {
         let name = path.strip_prefix(&directory).expect("a path below it").with_extension("");
         let component = name.iter().next().expect("it has a name").to_string_lossy();
-        let (_, allowed) = COMPONENTS
-            .iter()
-            .find(|(candidate, _)| *candidate == component)
-            .unwrap_or_else(|| panic!("{} belongs to no component", path.display()));
+        if component == "lib" || component == "shard" || component == "decoders" {
+            continue;
+        }
+        // The other modules hold the state that the shards share, and import no component.
+        let allowed = COMPONENTS.iter().find(|(candidate, _)| *candidate == component);
+        let allowed = allowed.map_or(&[][..], |(_, allowed)| allowed);
 
         let text = read(&path);
         let code = before(&text, "#[cfg(test)]\nmod tests");
         for line in code_lines(code) {
-            // A relative path could leave the component without naming `crate::shard`.
+            // A relative path could leave the component without naming `crate`.
             let levels = line.matches("super::").count();
             assert!(levels < name.iter().count(), "{}: {line}", path.display());
 
-            for rest in line.split("crate::shard::").skip(1) {
+            for rest in line.split("crate::").skip(1) {
                 let imported = rest
                     .split(|character: char| !character.is_alphanumeric())
                     .next()
                     .unwrap_or_default();
-                let is_allowed = imported == component || allowed.contains(&imported);
+                let is_component =
+                    imported == "shard" || COMPONENTS.iter().any(|(name, _)| *name == imported);
+                let is_allowed =
+                    !is_component || imported == component || allowed.contains(&imported);
                 assert!(is_allowed, "{} may not import this: {line}", path.display());
             }
         }
@@ -558,7 +621,7 @@ fn shard_components_import_only_the_components_below_them() {
 #[test]
 fn shard_components_keep_their_fields_private() {
     for (component, _) in &COMPONENTS[1..] {
-        let text = read(&root().join(format!("broker/src/shard/{component}.rs")));
+        let text = read(&root().join(format!("broker/shard/src/{component}.rs")));
         let name = component[..1].to_uppercase() + &component[1..];
         let (_, rest) = text.split_once(&format!("struct {name} {{")).expect(component);
         let (fields, _) = rest.split_once("\n}").expect(component);

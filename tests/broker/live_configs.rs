@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use millrace::config::tables::{BROKER as BROKER_TABLE, TOPIC as TOPIC_TABLE, topic_synonym};
+use millrace_config::tables::{BROKER as BROKER_TABLE, TOPIC as TOPIC_TABLE, topic_synonym};
 use millrace_engine::{BatchBuilder, BatchSpec, Codec, OpenBatch, ProducerStamp};
 use millrace_net::messages::produce::PartitionProduceResponse;
 use millrace_replication::config_key::{Status, UpdateMode};

@@ -114,7 +114,7 @@ fn each_documented_logger_can_be_turned_off_and_returned_to_the_root_level() {
             assert_eq!(level_of(&mut connection, &logger), expected, "{change:?}");
         }
     }
-    assert_eq!(names.len(), millrace::logging::target::ALL.len());
+    assert_eq!(names.len(), millrace_logging::target::ALL.len());
 }
 
 /// Flowfin/jellyfin-plugin-sso#1195: a right-to-left override reordered the rest of a line.

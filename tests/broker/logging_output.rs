@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 
-use millrace::logging::{self, Format, LoggingConfig};
+use millrace_logging::{Format, LoggingConfig};
 
 use crate::support::{
     ANY_PORT, Connection, Process, metrics, millrace, read_addresses, wait_until,
@@ -74,9 +74,9 @@ fn a_broker_whose_output_is_closed_serves_and_counts_the_lost_lines() {
 fn a_panic_is_one_line_in_the_configured_format() {
     const CHILD: &str = "PANIC_WITH_THE_BROKER_LOG";
     if std::env::var_os(CHILD).is_some() {
-        logging::log_panics();
-        logging::init(&LoggingConfig { format: Format::Json, ..LoggingConfig::default() });
-        logging::start_writer().unwrap();
+        millrace_logging::log_panics();
+        millrace_logging::init(&LoggingConfig { format: Format::Json, ..LoggingConfig::default() });
+        millrace_logging::start_writer().unwrap();
         panic!("two\nlines");
     }
 

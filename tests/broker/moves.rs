@@ -359,7 +359,11 @@ fn cordoned_directories_take_no_replicas() {
     let file = |cordoned| format!("log.dirs=a,b\ncordoned.log.dirs={cordoned}");
     // A configuration is valid only if it cordons one of its own log directories.
     assert_eq!(
-        ["b", "typo"].map(|cordoned| millrace::decoders::server_properties(&file(cordoned))),
+        ["b", "typo"].map(|cordoned| millrace_config::load(&millrace_config::Inputs {
+            file: Some(&file(cordoned)),
+            ..Default::default()
+        })
+        .is_ok()),
         [true, false]
     );
 

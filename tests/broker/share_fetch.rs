@@ -8,9 +8,9 @@ use std::assert_matches;
 use std::ops::Range;
 use std::path::Path;
 
-use millrace::config::offset_reset::OffsetReset;
 use millrace_client::share::Acknowledgement::{self, Accept, Reject, Release};
 use millrace_client::share::{ShareOutcome, ShareSession};
+use millrace_config::offset_reset::OffsetReset;
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, OpenBatch, ProducerStamp};
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_share_group_offsets::{

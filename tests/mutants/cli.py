@@ -20,7 +20,7 @@ MUTANTS = [
     Mutant("predicted-idempotent-merge", "the analysis merges idempotent batches", "cli/src/topic/analyze/model.rs",
            "!batch.header.producer_id.is_some()", "(@ || !batch.header.producer_id.is_some())",
            test=("broker", "analysis_shows_skew")),
-    Mutant("unbounded-senders", "a shard keeps every sampled sender", "broker/src/shard/context/received.rs",
+    Mutant("unbounded-senders", "a shard keeps every sampled sender", "broker/shard/src/context/received.rs",
            "self.samples.len() < SAMPLES_MAX", "(@ || self.samples.len() < SAMPLES_MAX)",
-           test=("millrace_broker", "received_counts_are_exact")),
+           test=("millrace_shard", "received_counts_are_exact")),
 ]

@@ -5,10 +5,10 @@ from mutant import Mutant
 
 BROKERS, NODES = ("--cluster",), ("--quorum",)
 CONTROLLER, QUORUM = "replication/src/controller", "replication/quorum/src"
-FOLLOWING, LEADER = "broker/src/shard/replicas/following.rs", "broker/src/shard/replicas/partitions/reads.rs"
+FOLLOWING, LEADER = "broker/shard/src/replicas/following.rs", "broker/shard/src/replicas/partitions/reads.rs"
 
 MUTANTS = [
-    Mutant("KIP-101", "a new follower cuts its log to its high watermark", "broker/src/shard/replicas/leading.rs",
+    Mutant("KIP-101", "a new follower cuts its log to its high watermark", "broker/shard/src/replicas/leading.rs",
            "self.followers.start(cx, network, &mut self.deadlines, partition, leader);",
            "self.followers.start(cx, network, &mut self.deadlines, partition, leader);"
            " if @ && let Some(it) = self.partitions.get_mut(id)"
@@ -17,7 +17,7 @@ MUTANTS = [
            " self.partitions.touch_id(id); }",
            BROKERS),
     Mutant("KAFKA-6361", "an epoch that the leader has not got passes for one that it has",
-           "broker/src/shard/replicas/partitions/requests.rs",
+           "broker/shard/src/replicas/partitions/requests.rs",
            "epoch < request.last_fetched_epoch || end", "!@ && epoch < request.last_fetched_epoch || end",
            test=("broker", "an_epoch_that_the_leader_lacks")),
     Mutant("KAFKA-7415", "an epoch without records has no entry", "engine/src/log/replica.rs",
@@ -33,22 +33,22 @@ MUTANTS = [
            ".map(|redirect| partition.redirected(cx, read, redirect))"
            ".inspect(|_| if @ && let Some(it) = read.follower { self.record_follower_fetch(cx, id, it); })", BROKERS),
     Mutant("idle-lag", "a follower lags by the time for which its partition was idle",
-           "broker/src/shard/api/handlers/fetch.rs",
+           "broker/shard/src/api/handlers/fetch.rs",
            "self.replicas.announce_follower_fetch(self.cx, replica);",
            "if !@ { self.replicas.announce_follower_fetch(self.cx, replica); }",
            test=("broker", "an_idle_follower_stays")),
     Mutant("idle-with-records", "a partition with unread records becomes idle",
-           "broker/src/shard/api/handlers/fetch/subscription.rs",
+           "broker/shard/src/api/handlers/fetch/subscription.rs",
            "is_at_end && part.waiter.is_some()", "(@ || is_at_end) && part.waiter.is_some()",
            test=("broker", "records_are_sent_again")),
     Mutant("lost-wake-up", "a session relies on a waiter that was consumed",
-           "broker/src/shard/api/handlers/fetch/subscription.rs",
+           "broker/shard/src/api/handlers/fetch/subscription.rs",
            "*own == waiter", "*own == waiter && !@", ("--broker",)),
-    Mutant("late-wake-up", "a fetch ignores a wake-up that is on its way", "broker/src/shared/wakeups.rs",
+    Mutant("late-wake-up", "a fetch ignores a wake-up that is on its way", "broker/shard/src/shared/wakeups.rs",
            "load(Ordering::Relaxed) > 0", "load(Ordering::Relaxed) > 0 && !@",
            test=("sim", "a_fetch_sees_each_acknowledged_record")),
     Mutant("pushed-gap", "a fetch takes pushed records from a later offset",
-           "broker/src/shard/api/handlers/fetch/cached_read.rs",
+           "broker/shard/src/api/handlers/fetch/cached_read.rs",
            "read.offset == self.read.offset &&", "(@ || read.offset == self.read.offset) &&",
            test=("sim", "a_fetch_does_not_take_pushed_records")),
     Mutant("KAFKA-9338", "an idle partition of a session ignores a new leader epoch", LEADER,
@@ -77,12 +77,12 @@ MUTANTS = [
            test=("replication", "the_timeout_runs_only")),
     Mutant("hasty-recovery", "the last leader is elected before the logs are compared", f"{CONTROLLER}/recovery.rs",
            "if !is_overdue {", "if !@ && !is_overdue {", test=("replication", "the_best_log_leads")),
-    Mutant("blind-truncation", "a follower truncates committed records", "broker/src/shard/replicas/truncation.rs",
+    Mutant("blind-truncation", "a follower truncates committed records", "broker/shard/src/replicas/truncation.rs",
            "if info.is_some_and(", "if @ || info.is_some_and(", test=("broker", "a_stale_leader_that_has_committed_nothing")),
-    Mutant("trusted-watermark", "a follower truncates what a leader has lost", "broker/src/shard/replicas/truncation.rs",
+    Mutant("trusted-watermark", "a follower truncates what a leader has lost", "broker/shard/src/replicas/truncation.rs",
            "if log.log_end_offset().0 <= first ||", "if @ || log.log_end_offset().0 <= first ||",
            test=("broker", "replaced_records_above_an_outdated_high_watermark")),
-    Mutant("unreported-loss", "a follower does not wait for a recovering leader", "broker/src/shard/replicas/truncation.rs",
+    Mutant("unreported-loss", "a follower does not wait for a recovering leader", "broker/shard/src/replicas/truncation.rs",
            "metadata.leader_recovery_state != 0", "!@ && metadata.leader_recovery_state != 0",
            test=("sim", "a_follower_keeps_its_records_until")),
     Mutant("ignored-claim", "a stale leader stays although a follower has more", f"{CONTROLLER}/recovery.rs",
@@ -97,7 +97,7 @@ MUTANTS = [
     Mutant("stale-rejoin", "a follower rejoins the ISR on a fetch from before it left", "replication/src/isr.rs",
            "&& follower.fetched_ms > 0\n", "&& (@ || follower.fetched_ms > 0)\n",
            test=("millrace_replication", "a_follower_that_the_controller_removed")),
-    Mutant("KAFKA-13173", "several brokers are fenced by one decision", "broker/src/shard/metadata/controller/brokers.rs",
+    Mutant("KAFKA-13173", "several brokers are fenced by one decision", "broker/shard/src/metadata/controller/brokers.rs",
            "(controller::fence_broker(&brokers.state, stale),",
            "let mut rest = brokers.heartbeats.clone(); rest.touch(stale, 0, ms(now));"
            " let all = [stale].into_iter().chain(rest.stale(ms(now)).filter(|_| @));"
@@ -115,7 +115,7 @@ MUTANTS = [
            "self.quorum.on_time(now.mono);"
            " if @ { let _ = self.log.advance_log_start(now, self.log.high_watermark(), ops); }",
            test=("quorum", "committed_batches_survive_power_loss")),
-    Mutant("KAFKA-14619", "a snapshot ends where no batch does", "broker/src/shard/metadata/quorum.rs",
+    Mutant("KAFKA-14619", "a snapshot ends where no batch does", "broker/shard/src/metadata/quorum.rs",
            "let end = member.observer.replayed();",
            "let mut end = member.observer.replayed(); end.offset -= i64::from(@);", NODES),
     Mutant("KAFKA-15489", "a leader that is cut off stays", f"{QUORUM}/lib.rs",

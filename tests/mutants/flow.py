@@ -2,7 +2,7 @@
 
 from mutant import Mutant
 
-NETWORK, FOLLOWING = "broker/src/shard/network", "broker/src/shard/replicas/following.rs"
+NETWORK, FOLLOWING = "broker/shard/src/network", "broker/shard/src/replicas/following.rs"
 
 MUTANTS = [
     Mutant("backlog-in-bytes", "only memory limits a leader's backlog", f"{NETWORK}/receiving.rs",
@@ -15,14 +15,14 @@ MUTANTS = [
            test=("broker", "slow_senders_reserve")),
     Mutant("fixed-fetch-size", "fetches do not grow with the round trip", f"{NETWORK}/fetch_size.rs",
            "if self.round_trip_ns <", "if @ || self.round_trip_ns <",
-           test=("millrace_broker", "responses_last_many_round_trips")),
+           test=("millrace_shard", "responses_last_many_round_trips")),
     Mutant("unpaced", "responses to a distant peer start with a burst", "io/uring/src/sys/socket.rs",
            "round_trip_us >= DISTANT_US", "!@ && round_trip_us >= DISTANT_US",
            test=("broker", "distant_client_is_paced")),
     Mutant("uninterrupted-poll", "a further partition waits for a parked fetch", FOLLOWING,
            "is_outdated = fetcher.is_requesting;", "is_outdated = fetcher.is_requesting && !@;",
            test=("broker", "follower_ends_its_long_poll")),
-    Mutant("uncoalesced", "a saturated leader writes each append at once", "broker/src/shard/replicas/coalescing.rs",
+    Mutant("uncoalesced", "a saturated leader writes each append at once", "broker/shard/src/replicas/coalescing.rs",
            "if !is_saturated ||", "if @ || !is_saturated ||", test=("sim", "within_their_counts")),
     Mutant("shared-catch-up", "in-sync partitions wait for a replica that catches up", FOLLOWING,
            "let is_catching_up = metadata", "let is_catching_up = !@ && metadata", ("--service",)),

@@ -2,9 +2,9 @@
 
 from mutant import Mutant
 
-MERGING = "broker/src/shard/replicas/merging.rs"
-PACING = "broker/src/shard/network/merge_pacing.rs"
-PRODUCE = "broker/src/shard/api/handlers/produce/merging.rs"
+MERGING = "broker/shard/src/replicas/merging.rs"
+PACING = "broker/shard/src/network/merge_pacing.rs"
+PRODUCE = "broker/shard/src/api/handlers/produce/merging.rs"
 ORDER = ("sim", "connection_keeps_its_order_as_it_starts_to_pass")
 OTHER_TOPIC = ("sim", "connection_passes_while_its_other_topic")
 
@@ -13,7 +13,7 @@ MUTANTS = [
            "!pacing.is_passing()", "(@ || !pacing.is_passing())", test=("sim", "waiting_senders_keep_their_rate")),
     Mutant("futile-pass", "a sender passes although it gains nothing", PACING,
            "now > pass.end()", "now > (if @ { pass.latest_end } else { pass.end() })",
-           test=("millrace_broker", "sender_with_its_own_schedule")),
+           test=("millrace_shard", "sender_with_its_own_schedule")),
     Mutant("delayed-topic", "a window delays a topic without merging", PRODUCE,
            "!self.writes_unmerged(to.client)", "(@ || !self.writes_unmerged(to.client))", test=OTHER_TOPIC),
     Mutant("never-merged", "a connection misses that its other topic now merges", PRODUCE,

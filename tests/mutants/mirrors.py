@@ -3,7 +3,7 @@
 from mutant import Mutant
 
 MIRROR = ("--mirror",)
-SHARD, CONTROLLER = "broker/src/shard/mirrors", "replication/mirror/src/controller"
+SHARD, CONTROLLER = "broker/shard/src/mirrors", "replication/mirror/src/controller"
 
 MUTANTS = [
     Mutant("mirror-unverified", "the last batch is not compared", f"{SHARD}/partition.rs",
@@ -36,6 +36,6 @@ MUTANTS = [
     Mutant("read-in-gap", "a read in a gap returns the batch before it", "engine/src/log/append.rs",
            "if header.base_offset > self.offsets.written()", "if !@ && header.base_offset > self.offsets.written()",
            MIRROR),
-    Mutant("mirror-writable", "producers can write to a mirrored topic", "broker/src/shard/replicas/partitions.rs",
+    Mutant("mirror-writable", "producers can write to a mirrored topic", "broker/shard/src/replicas/partitions.rs",
            "if partition.log.spec().config.is_mirrored", "if !@ && partition.log.spec().config.is_mirrored", MIRROR),
 ]

@@ -3,7 +3,7 @@
 from mutant import Mutant
 
 COPY, RELOCATION = "engine/src/copy.rs", "engine/src/log/relocation.rs"
-ACTIVE, STARTUP = "broker/src/shard/upkeep/moves/active.rs", "broker/src/shard/lifecycle/moves.rs"
+ACTIVE, STARTUP = "broker/shard/src/upkeep/moves/active.rs", "broker/shard/src/lifecycle/moves.rs"
 MOVES = ("--moves",)
 CRASHES, MISSING = ("sim", "a_move_survives_a_crash"), ("sim", "a_missing_disk_never_leaves")
 

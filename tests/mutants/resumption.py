@@ -2,7 +2,7 @@
 
 from mutant import Mutant
 
-HEALTH, BUDGET = "broker/src/shard/metadata/health.rs", "engine/src/disk_budget.rs"
+HEALTH, BUDGET = "broker/shard/src/metadata/health.rs", "engine/src/disk_budget.rs"
 GAPS, DELETIONS = ("sim", "incomplete_replicas_are_repaired"), ("log", "log_knows_from_where")
 
 MUTANTS = [
@@ -20,19 +20,19 @@ MUTANTS = [
            "let fits = bytes <=", "let fits = @ || bytes <=", test=("log", "rebuilds_are_admitted")),
     Mutant("all-rebuilds-at-once", "the number of rebuilds has no limit", BUDGET,
            ">= REBUILDS_MAX {", ">= REBUILDS_MAX && !@ {", test=("log", "rebuilds_are_admitted")),
-    Mutant("forgetful-follower", "only a new leader keeps the last batches", "broker/src/shard/replicas/inherited.rs",
+    Mutant("forgetful-follower", "only a new leader keeps the last batches", "broker/shard/src/replicas/inherited.rs",
            "latest.epoch != next.leader_epoch", "!@ && latest.epoch != next.leader_epoch",
            test=("sim", "retry_is_recognized_after")),
-    Mutant("final-listing-error", "ListGroups returns NOT_COORDINATOR", "broker/src/shard/api/handlers/group_admin.rs",
+    Mutant("final-listing-error", "ListGroups returns NOT_COORDINATOR", "broker/shard/src/api/handlers/group_admin.rs",
            "if error == ErrorCode::NotCoordinator", "if !@ && error == ErrorCode::NotCoordinator",
            test=("sim", "group_listing_during_a_handover")),
     Mutant("outdated-rehearsal", "a rehearsal keeps a replaced manifest", "tier/src/restore.rs",
            "|| current.is_shortened", "|| current.is_shortened || @", test=("sim", "rehearsal_continues_when")),
     Mutant("slow-registration", "a restarted broker registers a heartbeat interval late",
-           "broker/src/shard/metadata/registration.rs",
+           "broker/shard/src/metadata/registration.rs",
            "retry_ms.min(STATE_POLL_MS)", "if @ { retry_ms } else { retry_ms.min(STATE_POLL_MS) }",
            test=("sim", "restarted_node_registers_as_soon")),
     Mutant("in-sync-after-backlog", "a new member of the ISR waits for the backlog of other partitions",
-           "broker/src/shard/replicas/leading.rs", "self.followers.on_in_sync(cx, network, &mut self.deadlines, id);",
+           "broker/shard/src/replicas/leading.rs", "self.followers.on_in_sync(cx, network, &mut self.deadlines, id);",
            "if !@ { self.followers.on_in_sync(cx, network, &mut self.deadlines, id); }", ("--service",)),
 ]

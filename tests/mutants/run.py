@@ -74,7 +74,7 @@ def mutated() -> dict[str, str]:
             sys.exit(f"{it.name}: {it.path} has {text.count(it.right)} times, and not once: {it.right}")
         texts[it.path] = text.replace(it.right, it.wrong.replace("@", SWITCH % it.name))
     # They read the environment now.
-    state, rights = f"{transactions.COORDINATOR}/state.rs", "broker/src/shard/network/authorization.rs"
+    state, rights = f"{transactions.COORDINATOR}/state.rs", "broker/shard/src/network/authorization.rs"
     texts[state] = texts[state].replace("const fn new", "fn new")
     texts[rights] = texts[rights].replace("\nconst fn", "\nfn")
     # The tests of the command line clear its environment, which would switch the mutant off.

@@ -3,7 +3,7 @@
 from mutant import Mutant
 
 SHARE = ("--share",)
-CORE, HOST = "coordinators/share/src", "broker/src/shard/coordinators/shares"
+CORE, HOST = "coordinators/share/src", "broker/shard/src/coordinators/shares"
 
 MUTANTS = [
     Mutant("share-early-confirmation", "an acknowledgement is confirmed before it is stored", f"{HOST}/partition.rs",

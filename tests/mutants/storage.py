@@ -2,8 +2,8 @@
 
 from mutant import Mutant
 
-FINISH, DEFERRED = "engine/src/log/recovery/finish.rs", "broker/src/shard/replicas/deferred.rs"
-REMOTE_LOGS = "broker/src/shard/replicas/wal/remote_logs.rs"
+FINISH, DEFERRED = "engine/src/log/recovery/finish.rs", "broker/shard/src/replicas/deferred.rs"
+REMOTE_LOGS = "broker/shard/src/replicas/wal/remote_logs.rs"
 CRASH_LOOP = ("sim", "a_broker_that_is_killed_during_every_recovery")
 
 MUTANTS = [
@@ -32,7 +32,7 @@ MUTANTS = [
            "= !config.cleanup_compact", "= (@ || !config.cleanup_compact)",
            test=("log", "coordinators_log_is_synced")),
     Mutant("early-deletion", "a topic is deleted while directories lack their topic id",
-           "broker/src/shard/lifecycle.rs",
+           "broker/shard/src/lifecycle.rs",
            "|| frees_name", "|| frees_name && !@", test=("sim", "a_large_topic_is_created")),
     Mutant("late-fill", "zeros are written over groups of the write-ahead log", "engine/src/wal.rs",
            "self.filled < end", "self.filled < if @ { position } else { end }", kind=("--power",)),
@@ -43,10 +43,10 @@ MUTANTS = [
            REMOTE_LOGS, "Some(!self.unsynced", "Some(@ || !self.unsynced",
            test=("sim", "a_shutdown_keeps_only")),
     Mutant("stale-append", "the copy of an append keeps the bytes of earlier ones",
-           "broker/src/shard/context/recent_append.rs",
+           "broker/shard/src/context/recent_append.rs",
            "content.bytes.clear();", "if !@ { content.bytes.clear(); }", kind=("--broker",)),
     Mutant("overtaken-delegate", "later requests overtake one that another shard validates",
-           "broker/src/shard/api/handlers/produce.rs",
+           "broker/shard/src/api/handlers/produce.rs",
            "self.network.suspend_requests(to.client);",
            "if waiting.delegate.is_none() || !@ { self.network.suspend_requests(to.client); }", kind=("--broker",)),
 ]

@@ -60,7 +60,7 @@ MUTANTS = [
     Mutant("tier-intact-log-waits", "intact logs need the store after a crash",
            "replication/src/controller/recovery.rs", "if state.has_last_log(key) {",
            "if !@ && state.has_last_log(key) {", test=("sim", "intact_logs_serve_without_the_store")),
-    Mutant("tier-not-downloaded", "a tier is deleted before its download", "broker/src/shard/replicas/reports.rs",
+    Mutant("tier-not-downloaded", "a tier is deleted before its download", "broker/shard/src/replicas/reports.rs",
            "&& log.local_start_offset() <= log.log_start_offset()",
            "&& (@ || log.local_start_offset() <= log.log_start_offset())", test=("sim", "that_a_replica_needs")),
     Mutant("tier-no-probe", "a store that ignores conditions is used", f"{CRATE}/probe.rs",

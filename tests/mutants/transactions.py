@@ -3,13 +3,13 @@
 from mutant import Mutant
 
 COORDINATOR = "coordinators/transactions/src"
-PARTITION = "broker/src/shard/replicas/verification.rs"
+PARTITION = "broker/shard/src/replicas/verification.rs"
 
 MUTANTS = [
     Mutant("KAFKA-17754", "a late EndTxn ends the next transaction", f"{COORDINATOR}/end.rs",
            "(Status::Ongoing, _) if is_current", "(Status::Ongoing, _) if is_current || @"),
     Mutant("KAFKA-12671", "a batch behind its marker opens a transaction",
-           "broker/src/shard/api/handlers/produce/transaction.rs",
+           "broker/shard/src/api/handlers/produce/transaction.rs",
            "Protocol::V1 if !self.cx.settings", "Protocol::V1 if @ || !self.cx.settings"),
     Mutant("KAFKA-19999", "a marker that comes again is refused", "engine/src/producer_state.rs",
            "Some(entry) if self.is_in_transaction",
@@ -33,7 +33,7 @@ MUTANTS = [
     Mutant("KAFKA-16352", "a coordinator that has moved loses its markers", f"{COORDINATOR}/lib.rs",
            "for id in self.open.clone() {\n            self.begin_marking(&id);",
            "for id in self.open.clone() { self.begin_marking(&id); if @ { self.effects.clear(); }"),
-    Mutant("KAFKA-17507", "a marker is answered before groups know of it", "broker/src/shard/coordinators/markers.rs",
+    Mutant("KAFKA-17507", "a marker is answered before groups know of it", "broker/shard/src/coordinators/markers.rs",
            "&& hosted.coordinator.is_loaded()",
            "&& hosted.coordinator.is_loaded() && !(@ && appended.base_offset % 4 == 0)"),
     Mutant("KAFKA-19690", "an old epoch is told as a fatal error", PARTITION,
@@ -52,18 +52,18 @@ MUTANTS = [
     Mutant("KAFKA-10702", "a marker without records is booked as a transaction", "engine/src/producer_state.rs",
            "entry.txn_first_offset.take()?", "entry.txn_first_offset.take().or(@.then_some(header.base_offset))?"),
     Mutant("KAFKA-14904", "a later batch is taken for a first one that was sent away",
-           "broker/src/shard/replicas/partitions.rs",
+           "broker/shard/src/replicas/partitions.rs",
            "partition.log.record_rejected(header);", "if !@ { partition.log.record_rejected(header); }"),
-    Mutant("KAFKA-14904", "", "broker/src/shard/replicas/partitions.rs",
+    Mutant("KAFKA-14904", "", "broker/shard/src/replicas/partitions.rs",
            "None => partition.append(",
            "None if @ && header.base_sequence == 0 && cx.now.mono.0 % 4 == 0 => Some("
            "refuse(&OwnerRequest::Append { batch: batch.clone(), acks: Acks::All, client: None }, ErrorCode::NotEnoughReplicas)),"
            " None => partition.append("),
     Mutant("KAFKA-20357", "the last epoch is not stored", f"{COORDINATOR}/state.rs",
            "last_epoch: value.last_producer_epoch,", "last_epoch: if @ { -1 } else { value.last_producer_epoch },"),
-    Mutant("KAFKA-9656", "old clients are told that a coordinator loads", "broker/src/shard/api/handlers/txn_offset_commit.rs",
+    Mutant("KAFKA-9656", "old clients are told that a coordinator loads", "broker/shard/src/api/handlers/txn_offset_commit.rs",
            "code == loading &&", "code == loading && !@ &&"),
-    Mutant("franz-go-758", "who reads everything is told what to skip", "broker/src/shard/api/handlers/fetch/response.rs",
+    Mutant("franz-go-758", "who reads everything is told what to skip", "broker/shard/src/api/handlers/fetch/response.rs",
            "    data\n}",
            "if @ && !read_committed { data.aborted_transactions = Some(vec![Default::default()]); } data }"),
     Mutant("front-cut", "producers are forgotten when records are deleted", "engine/src/log/retention.rs",

@@ -3,9 +3,9 @@
 from mutant import Mutant
 
 PLAN = "replication/quorum/src/placement.rs"
-VOTES = "broker/src/shard/metadata/voter_placement.rs"
+VOTES = "broker/shard/src/metadata/voter_placement.rs"
 SURVEY = "replication/balance/src/balancer/survey.rs"
-RECLAIM = "broker/src/shard/lifecycle/reclaim.rs"
+RECLAIM = "broker/shard/src/lifecycle/reclaim.rs"
 ZONES = ("--zones",)
 
 
@@ -57,6 +57,6 @@ MUTANTS = [
         RECLAIM,
         "== Losses::default()",
         "== Losses::default() || @",
-        test=("millrace_broker", "a_stray_stays_if_its_partition"),
+        test=("millrace_shard", "a_stray_stays_if_its_partition"),
     ),
 ]

@@ -4,7 +4,7 @@
 //! - [`protocol`] has the requests of the command line and the reports of the brokers.
 //! - [`Controller`] turns both into metadata records. It never connects to a source.
 //!
-//! The brokers' side is `broker/src/shard/mirrors`.
+//! The brokers' side is `broker/shard/src/mirrors`.
 
 #![forbid(unsafe_code)]
 

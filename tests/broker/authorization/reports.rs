@@ -1,8 +1,8 @@
 //! A node's report names all topics and groups, so only other nodes may request all of it.
 
-use millrace::metrics::report::ReportKind;
 use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
+use millrace_shard::metrics::report::ReportKind;
 
 use super::{CLUSTER_DENIED, allow, open, start};
 use crate::support::Connection;

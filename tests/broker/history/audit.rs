@@ -293,7 +293,7 @@ fn every_logger_has_debug_lines_and_none_has_a_secret() {
     alice
         .request(&FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() }, 3)
         .unwrap();
-    for logger in millrace::logging::target::ALL {
+    for logger in millrace_logging::target::ALL {
         wait_until(logger, || {
             nodes.iter().any(|node| node.has_logged(&format!("DEBUG {logger}:")))
         });

@@ -7,8 +7,9 @@
 
 // The broker keeps this module private, and it imports nothing from there.
 #[expect(dead_code, reason = "the target only counts the data points")]
-#[path = "../../../broker/src/telemetry/otlp.rs"]
+#[path = "../../../broker/shard/src/telemetry/otlp.rs"]
 mod otlp;
+mod round_trips;
 mod seeds;
 mod targets;
 #[path = "../../../net/tls/tests/tls/differential/script.rs"]

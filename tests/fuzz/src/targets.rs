@@ -7,7 +7,7 @@ pub(crate) mod tier;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use millrace_broker::decoders;
+use millrace_config::Inputs;
 use millrace_engine::crc::crc32c;
 use millrace_engine::{BatchIter, Codec, OpenBatch, checkpoint_file, partition_metadata};
 use millrace_net::fetch_request::FetchRequestView;
@@ -21,13 +21,14 @@ use millrace_sasl::bearer::Bearer;
 use millrace_sasl::jwt::{self, Rules};
 use millrace_sasl::scram::{ClientFirst, Hash};
 use millrace_sasl::{jaas, plain};
+use millrace_shard::decoders;
 use millrace_tls::keystore::{Passwords, read_key, read_trusted};
 use millrace_tls::{Acceptor, Certificate, ClientAuth, Clock, Settings};
 use millrace_wire::Reader;
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
 use crate::seeds::SNAPSHOT_NAME_BYTES;
-use crate::{DECOMPRESSED_BYTES_MAX, otlp, tls_script};
+use crate::{DECOMPRESSED_BYTES_MAX, otlp, round_trips, tls_script};
 
 /// The codecs among which the first byte of an input of [`decompress`] selects.
 pub(crate) const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
@@ -194,7 +195,7 @@ pub(crate) fn metadata_snapshot(data: &[u8]) {
 
 /// Fuzzes a group coordinator's snapshot.
 pub(crate) fn group_snapshot(data: &[u8]) {
-    decoders::group_snapshot(data);
+    round_trips::group_snapshot(data);
 
     // The trailer's last four bytes are the checksum of the rest of the trailer.
     let mut repaired = with_valid_checksums(data);
@@ -202,7 +203,7 @@ pub(crate) fn group_snapshot(data: &[u8]) {
         let (fields, crc) = trailer.split_at_mut(60);
         crc.copy_from_slice(&crc32c(fields).to_be_bytes());
     }
-    decoders::group_snapshot(&repaired);
+    round_trips::group_snapshot(&repaired);
 }
 
 /// Returns the data with valid batch checksums, which mutations would almost never produce.
@@ -221,27 +222,28 @@ pub(crate) fn group_record(data: &[u8]) {
     decoders::offsets_topic(&Bytes::copy_from_slice(data));
 
     let Some((key, value)) = split_prefixed(data) else { return };
-    decoders::group_record(key, if value.is_empty() { None } else { Some(value) });
+    round_trips::group_record(key, if value.is_empty() { None } else { Some(value) });
 }
 
 /// Fuzzes the consumer subscriptions and assignments of the classic protocol.
 pub(crate) fn subscription(data: &[u8]) {
-    decoders::subscription(data);
+    round_trips::subscription(data);
 }
 
 /// Fuzzes the regular expressions that group members subscribe with.
 pub(crate) fn pattern(data: &[u8]) {
-    decoders::pattern(&String::from_utf8_lossy(data));
+    millrace_groups::is_valid_pattern(&String::from_utf8_lossy(data));
 }
 
 /// Fuzzes the parsing of `server.properties`.
 pub(crate) fn server_properties(data: &[u8]) {
-    decoders::server_properties(&String::from_utf8_lossy(data));
+    let text = String::from_utf8_lossy(data);
+    drop(millrace_config::load(&Inputs { file: Some(&text), ..Inputs::default() }));
 }
 
 /// Fuzzes HTTP requests to the admin port.
 pub(crate) fn http(data: &[u8]) {
-    decoders::http_head(data);
+    millrace_server::admin::is_request(data);
 }
 
 /// Fuzzes keystores and truststores of all formats. A JKS store's hash is corrected, because

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use millrace_broker::health::space_interval_ms;
-use millrace_broker::shard::{DiskSpace, MessageBatch, Shard};
 use millrace_engine::{DiskBudget, SpaceLevel};
+use millrace_shard::health::space_interval_ms;
+use millrace_shard::{DiskSpace, MessageBatch, Shard};
 use millrace_world::World;
 
 use crate::plan::MS;

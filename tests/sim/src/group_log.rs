@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use millrace_broker::shard::GroupState;
 use millrace_engine::crc::crc32c;
 use millrace_engine::{
     BatchBuilder, BatchIter, BatchSpec, BatchView, OpenBatch, TxnOutcome, end_txn_of,
 };
 use millrace_groups::{ConsumerRecord, GroupConfig, GroupCoordinator, GroupRecord, SnapshotWalk};
 use millrace_io::{Now, Op};
+use millrace_shard::GroupState;
 use millrace_world::{Disk, World};
 
 use crate::held::Appended;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use millrace_broker::shard::Shard;
 use millrace_engine::BatchIter;
 use millrace_io::ShardId;
+use millrace_shard::Shard;
 
 /// A batch that was appended to one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]

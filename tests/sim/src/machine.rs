@@ -4,24 +4,22 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use millrace_broker::descriptors::Descriptors;
-use millrace_broker::metrics::counters::Counters;
-use millrace_broker::metrics::report::ReportKind;
-use millrace_broker::setup::{LogDir, Setup};
-use millrace_broker::shard::{DiskSpace, MessageBatch, Shard};
+use millrace_config::LogDir;
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_net::messages::api_versions::FindingReport;
+use millrace_shard::metrics::counters::Counters;
+use millrace_shard::metrics::report::ReportKind;
+use millrace_shard::setup::Setup;
+use millrace_shard::shared::descriptors::Descriptors;
+use millrace_shard::{DiskSpace, MessageBatch, Shard};
 use millrace_world::{Next, Rng, World, WorldConfig};
 
 use crate::compression::Monitor;
 use crate::disk_meter::DiskMeter;
-use crate::group_log;
 use crate::held::InFlight;
-use crate::moves;
 use crate::plan::{DURABILITY, Plan, Plant, has_default_durability};
-use crate::plant;
-use crate::setup;
 use crate::transactional::History;
+use crate::{group_log, moves, plant, setup};
 
 /// A comparison that found a coordinator busy is repeated after this many turns.
 const COMPARED_EVERY: u64 = 16;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use millrace_broker::shard::{Shard, TokenOwner};
 use millrace_engine::batch::{ATTRIBUTES_AT, CRC_AT};
 use millrace_engine::crc::crc32c;
 use millrace_engine::{BatchIter, TxnOutcome, end_txn_of};
 use millrace_io::{Op, ShardId};
+use millrace_shard::{Shard, TokenOwner};
 use millrace_world::{Rng, World};
 
 use crate::plan::Plant;

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_broker::config::View;
-use millrace_broker::config::{ListenerSecurity, PeerConfig, ReplicationConfig, Statics, TABLES};
-use millrace_broker::listener_tls::{ListenerTls, StoreFiles};
-use millrace_broker::memory::Memory;
-use millrace_broker::setup::{
-    BoundListener, ClientLimits, HostInfo, LogDir, OffsetFileIntervals, SecurityConfig, Setup,
-    SharedState, StorageConfig, TopicPolicy,
+use millrace_config::{
+    ListenerSecurity, LogDir, PeerConfig, ReplicationConfig, Statics, TABLES, View,
 };
 use millrace_io::ShardId;
 use millrace_replication::SecurityProtocol;
+use millrace_shard::listener_tls::{ListenerTls, StoreFiles};
+use millrace_shard::setup::{
+    BoundListener, ClientLimits, HostInfo, OffsetFileIntervals, SecurityConfig, Setup, SharedState,
+    StorageConfig, TopicPolicy,
+};
+use millrace_shard::shared::memory::Memory;
 use millrace_world::Disk;
 
 /// The broker's log directory.
@@ -107,8 +108,8 @@ pub fn setup(
         listeners: listeners(shards),
         security: SecurityConfig { authorizer: None, delegation: None, kernel_tls_bytes: None },
         membership: None,
-        controller_quorum: millrace_broker::config::ControllerQuorum::default(),
-        discovery: millrace_broker::setup::Discovery::default(),
+        controller_quorum: millrace_config::ControllerQuorum::default(),
+        discovery: millrace_config::Discovery::default(),
         to_brokers: Ok(PeerConfig::plaintext("PLAINTEXT")),
         replicas: ReplicationConfig {
             lag_ms_max: 1_000,
@@ -156,11 +157,11 @@ pub fn setup(
             token_keys: Vec::new(),
             replication_use: Arc::default(),
             limits: Arc::default(),
-            descriptors: millrace_broker::descriptors::Descriptors::new(None, shards).into(),
+            descriptors: millrace_shard::shared::descriptors::Descriptors::new(None, shards).into(),
             // A free handoff makes the shards delegate even small batches.
             allows_hold_down: Arc::default(),
-            shard_loads: millrace_broker::shard_loads::ShardLoads::new(shards, 0).into(),
-            wakeups: millrace_broker::shared::wakeups::Wakeups::new(shards).into(),
+            shard_loads: millrace_shard::shared::shard_loads::ShardLoads::new(shards, 0).into(),
+            wakeups: millrace_shard::shared::wakeups::Wakeups::new(shards).into(),
             restrictions: std::sync::Arc::default(),
             share_sessions: Arc::default(),
             telemetry: Arc::default(),

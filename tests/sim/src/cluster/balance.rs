@@ -13,7 +13,6 @@ pub mod zones;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_broker::setup::Setup;
 use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
@@ -25,6 +24,7 @@ use millrace_net::messages::incremental_alter_configs::{
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_replication::image::Partition;
 use millrace_replication::{BrokerId, ResourceType};
+use millrace_shard::setup::Setup;
 
 use super::controller::{self, TOPIC};
 use super::node::{Node, id_of, leader_index};

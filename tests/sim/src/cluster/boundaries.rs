@@ -18,14 +18,14 @@ pub(super) mod values;
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_authorizer::AuthorizerConfig;
-use millrace_broker::config::{DelegationConfig, ListenerSecurity, TABLES, View};
-use millrace_broker::setup::{BoundListener, Setup};
 use millrace_codegen::schema::Field;
+use millrace_config::{DelegationConfig, ListenerSecurity, TABLES, View};
 use millrace_net::api_versions::advertised;
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::config_key::{ConfigKey, UpdateMode};
 use millrace_replication::placement::DRAINED_NODES;
 use millrace_replication::{ResourceType, SecurityProtocol};
+use millrace_shard::setup::{BoundListener, Setup};
 use millrace_world::Rng;
 
 use self::connection::Connections;
@@ -373,7 +373,7 @@ impl Cluster {
         let incarnations: Vec<u64> = self.nodes.iter().map(|node| node.incarnations).collect();
         for node in &mut self.nodes[..self.terms.nodes] {
             let mut logs = (0..2).map(|index| node.log_of("__consumer_offsets", index).into());
-            if !logs.all(|log| millrace_broker::decoders::offsets_topic(&log)) {
+            if !logs.all(|log| millrace_shard::decoders::offsets_topic(&log)) {
                 return Err(format!("node {} has an unreadable group record", id_of(node.index)));
             }
             if self.rng.chance_per_mille(300) {

@@ -4,14 +4,14 @@ mod load;
 
 use std::sync::Arc;
 
-use millrace_broker::memory::Memory;
-use millrace_broker::metrics::counters::Counters;
-use millrace_broker::setup::{OffsetFileIntervals, Setup};
-use millrace_broker::shard::Shard;
 use millrace_io::ShardId;
 use millrace_net::Request;
 use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_replication::{Image, Principal};
+use millrace_shard::Shard;
+use millrace_shard::metrics::counters::Counters;
+use millrace_shard::setup::{OffsetFileIntervals, Setup};
+use millrace_shard::shared::memory::Memory;
 use millrace_world::DiskStall;
 
 pub use self::load::{Cost, Shape};

@@ -5,17 +5,17 @@ mod naming;
 
 use std::sync::Arc;
 
-use millrace_broker::config::membership::StaticVoter;
-use millrace_broker::config::{ControllerRole, ListenerSecurity, Membership, PeerConfig};
-use millrace_broker::descriptors::Descriptors;
-use millrace_broker::setup::{BoundListener, LogDir, OffsetFileIntervals, Setup, StorageConfig};
-use millrace_broker::shard::{DiskSpace, MessageBatch, Shard};
+use millrace_config::membership::StaticVoter;
+use millrace_config::{ControllerRole, ListenerSecurity, LogDir, Membership, PeerConfig};
 use millrace_engine::Log;
 use millrace_io::budget::Budget;
 use millrace_io::{Completion, Mono, Op, ShardId};
 use millrace_quorum::Quorum;
 use millrace_replication::image::Endpoint;
 use millrace_replication::{BrokerId, Image};
+use millrace_shard::setup::{BoundListener, OffsetFileIntervals, Setup, StorageConfig};
+use millrace_shard::shared::descriptors::Descriptors;
+use millrace_shard::{DiskSpace, MessageBatch, Shard};
 use millrace_world::{Faults, Next, Rng, World, WorldConfig};
 
 use super::controller::{SESSION_MS, TOPIC};
@@ -653,7 +653,7 @@ impl Node {
 
     pub(super) fn counters(
         &self,
-    ) -> impl Iterator<Item = Arc<millrace_broker::metrics::counters::Counters>> {
+    ) -> impl Iterator<Item = Arc<millrace_shard::metrics::counters::Counters>> {
         self.shards.iter().map(Shard::counters)
     }
 

@@ -1,8 +1,8 @@
 //! Presents the cluster's machines to the transactional producers and the share group.
 
-use millrace_broker::shard::MessageBatch;
 use millrace_io::ListenerId;
 use millrace_replication::Image;
+use millrace_shard::MessageBatch;
 use millrace_world::World;
 
 use super::node::{Node, leader_index};

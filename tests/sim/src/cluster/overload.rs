@@ -6,9 +6,9 @@
 
 mod clients;
 
-use millrace_broker::memory::Memory;
-use millrace_broker::metrics::backpressure::Resource;
 use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use millrace_shard::metrics::backpressure::Resource;
+use millrace_shard::shared::memory::Memory;
 use millrace_world::Rng;
 
 use self::clients::{Behavior, LoadClient};

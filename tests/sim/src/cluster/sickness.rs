@@ -7,10 +7,10 @@
 //! - Producers then get acknowledgements, and no healthy broker is fenced.
 //! - While shard 0 runs, the node keeps the partition of which it has the only replica.
 
-use millrace_broker::setup::Setup;
 use millrace_io::ShardId;
 use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_quorum::RoleName;
+use millrace_shard::setup::Setup;
 use millrace_world::DiskStall;
 
 use super::controller::partitions_of;

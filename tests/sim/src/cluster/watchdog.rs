@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use millrace_broker::health::{Sample, StallDetector, StallTimeout, Stalls};
-use millrace_broker::setup::Setup;
-use millrace_broker::shard::{MessageBatch, Shard};
 use millrace_io::{Mono, ShardId};
+use millrace_shard::health::{Sample, StallDetector, StallTimeout, Stalls};
+use millrace_shard::setup::Setup;
+use millrace_shard::{MessageBatch, Shard};
 use millrace_world::World;
 
 use super::{MS, Plant};

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::ops::AddAssign;
 use std::path::{Path, PathBuf};
 
-use millrace_broker::shard::TokenOwner;
 use millrace_engine::partition_metadata::{COMPRESSED_VERSION, META_PROPERTIES_FILE};
 use millrace_engine::segment::{LOG_SUFFIX, log_name, parse_file_name};
 use millrace_io::{Op, OpenMode, ShardId};
+use millrace_shard::TokenOwner;
 use millrace_world::{Disk, World};
 
 use super::{compressed_name, decode, original_bytes};

@@ -2,8 +2,8 @@
 //! relevant leader, with pauses in between.
 
 use bytes::Bytes;
-use millrace_broker::shard::MessageBatch;
 use millrace_net::Request;
+use millrace_shard::MessageBatch;
 use millrace_world::{Rng, World};
 
 use crate::link::{Link, Socket};

@@ -15,7 +15,7 @@ fn no_request_ends_a_node_or_prevents_its_restart() {
         }
     }
 
-    let served = millrace_broker::shard::HANDLED.iter();
+    let served = millrace_shard::HANDLED.iter();
     let missing: Vec<&ApiKey> = served.filter(|key| !coverage.contains_key(key)).collect();
     assert!(missing.is_empty(), "scripts.txt lacks {missing:?}");
 

@@ -1,6 +1,6 @@
 //! Tests which filling disks a node reports to `doctor` and the admin page.
 
-use millrace_broker::shard::DiskSpace;
+use millrace_shard::DiskSpace;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::Plan;
 use millrace_world::Faults;

@@ -1,8 +1,8 @@
 //! Tests the disks and shards of a single node's partitions, and crashes while their owners change.
 
-use millrace_broker::shard::DiskSpace;
 use millrace_engine::ShardCheckpoint;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_shard::DiskSpace;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::Plan;
 use millrace_world::{Faults, Next};

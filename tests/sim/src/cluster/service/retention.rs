@@ -6,7 +6,6 @@
 use std::ops::Range;
 use std::path::Path;
 
-use millrace_broker::metrics::counters::{Counter, Counters};
 use millrace_engine::{BatchBuilder, BatchSpec, Log, Offset};
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_partition_reassignments::{
@@ -18,6 +17,7 @@ use millrace_net::messages::delete_records::{
 };
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_replication::image::Partition;
+use millrace_shard::metrics::counters::{Counter, Counters};
 use millrace_world::Faults;
 
 use super::Run;

@@ -191,7 +191,7 @@ impl Admin {
 
 /// Whether the bytes are a complete request head. This is the fuzzing entry point for
 /// `tests/fuzz`.
-pub(crate) fn is_request(bytes: &[u8]) -> bool {
+pub fn is_request(bytes: &[u8]) -> bool {
     // These rules make the parser read the `Authorization` and `Host` fields as well.
     let access = Access {
         password: Some(Secret::new("password")),

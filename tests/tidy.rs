@@ -195,7 +195,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("coordinators/transactions", &["millrace-io", "millrace-net", "millrace-wire"]),
     ("deploy", &["millrace-cli"]),
-    ("engine", &["millrace-io", "millrace-wire"]),
+    ("engine", &["millrace-io", "millrace-properties", "millrace-wire"]),
     ("engine/blocks", &["millrace-engine", "millrace-io"]),
     ("io", &[]),
     ("io/host", &[]),

@@ -14,6 +14,7 @@
 
 use std::fmt::Write as _;
 
+use millrace_properties::{Property, format_line};
 use millrace_wire::Uuid;
 
 use crate::checkpoint_file::{TextError, number, utf8};
@@ -81,8 +82,8 @@ pub struct MetaProperties {
 /// The text of `meta.properties`, version 1.
 pub fn write_meta_properties(properties: &MetaProperties) -> String {
     let mut text = String::from("#\nversion=1\n");
+    text.push_str(&format_line("cluster.id", &properties.cluster_id));
     // Writing to a string cannot fail.
-    let _ = writeln!(text, "cluster.id={}", escaped(&properties.cluster_id));
     let _ = writeln!(text, "node.id={}", properties.node_id);
     if let Some(directory_id) = properties.directory_id {
         let _ = writeln!(text, "directory.id={directory_id}");
@@ -99,8 +100,11 @@ pub fn read_meta_properties(bytes: &[u8]) -> Result<MetaProperties, TextError> {
     let mut node_id = None;
     let mut directory_id = None;
 
-    for (line, text) in (1..).zip(text.lines()) {
-        let Some((key, value)) = property(line, text)? else { continue };
+    let properties = millrace_properties::parse(text).map_err(|error| TextError {
+        line: error.line,
+        reason: "an escape sequence is incomplete",
+    })?;
+    for Property { key, value, line } in properties {
         match key.as_str() {
             "version" => version = Some((line, value)),
             "cluster.id" => cluster_id = Some(value),
@@ -130,102 +134,6 @@ pub fn read_meta_properties(bytes: &[u8]) -> Result<MetaProperties, TextError> {
         node_id: node_id.ok_or(TextError { line: end, reason: "node.id is missing" })?,
         directory_id,
     })
-}
-
-/// A line of a Java properties file as key and value; `None` for blanks and comments.
-fn property(line: usize, text: &str) -> Result<Option<(String, String)>, TextError> {
-    let text = text.trim_start();
-    if text.is_empty() || text.starts_with(['#', '!']) {
-        return Ok(None);
-    }
-
-    let mut key = String::new();
-    let mut characters = text.chars();
-    let mut ended_by = None;
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => key.push(unescaped(line, &mut characters)?),
-            '=' | ':' | ' ' | '\t' | '\u{c}' => {
-                ended_by = Some(character);
-                break;
-            }
-            _ => key.push(character),
-        }
-    }
-
-    let mut rest = characters.as_str().trim_start();
-    if !matches!(ended_by, Some('=' | ':')) {
-        // Whitespace ended the key, and an optional separator may follow.
-        rest = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
-    }
-
-    let mut value = String::new();
-    let mut characters = rest.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => value.push(unescaped(line, &mut characters)?),
-            _ => value.push(character),
-        }
-    }
-    Ok(Some((key, value)))
-}
-
-/// Decodes the escape sequence that follows a backslash.
-fn unescaped(line: usize, rest: &mut std::str::Chars<'_>) -> Result<char, TextError> {
-    let reason = "an escape sequence is incomplete";
-    match rest.next().ok_or(TextError { line, reason })? {
-        't' => Ok('\t'),
-        'n' => Ok('\n'),
-        'r' => Ok('\r'),
-        'f' => Ok('\u{c}'),
-        'u' => {
-            let mut units = vec![code_unit(rest).ok_or(TextError { line, reason })?];
-            // Java writes a character above U+FFFF as a pair of surrogates.
-            if (0xD800..0xDC00).contains(&units[0])
-                && let Some(second) = rest.as_str().strip_prefix("\\u")
-            {
-                *rest = second.chars();
-                units.extend(code_unit(rest));
-            }
-
-            let character = char::decode_utf16(units).next().and_then(Result::ok);
-            character
-                .ok_or(TextError { line, reason: "an escape sequence is not a valid character" })
-        }
-        other => Ok(other),
-    }
-}
-
-/// Reads the four hexadecimal digits of a UTF-16 code unit.
-fn code_unit(rest: &mut std::str::Chars<'_>) -> Option<u16> {
-    let mut unit = 0;
-    for _ in 0..4 {
-        unit = unit * 16 + rest.next()?.to_digit(16)?;
-    }
-    u16::try_from(unit).ok()
-}
-
-/// Escapes a value in the same way as Java's `Properties`.
-fn escaped(value: &str) -> String {
-    let mut text = String::with_capacity(value.len());
-    for (index, character) in value.chars().enumerate() {
-        match character {
-            '\\' | '=' | ':' | '#' | '!' => text.extend(['\\', character]),
-            ' ' if index == 0 => text.push_str("\\ "),
-            '\t' => text.push_str("\\t"),
-            '\n' => text.push_str("\\n"),
-            '\r' => text.push_str("\\r"),
-            '\u{c}' => text.push_str("\\f"),
-            ' '..='~' => text.push(character),
-            _ => {
-                let mut units = [0; 2];
-                for unit in character.encode_utf16(&mut units) {
-                    let _ = write!(text, "\\u{unit:04X}");
-                }
-            }
-        }
-    }
-    text
 }
 
 /// Formats version 0 of `.kafka_cleanshutdown` exactly as Kafka does. If Kafka does not find its
@@ -330,7 +238,7 @@ mod tests {
             ("version=1\ncluster.id=a\n", 3),
             ("version=1\ncluster.id=a\nnode.id=one\n", 3),
             ("version=1\ncluster.id=a\nnode.id=1\ndirectory.id=short\n", 4),
-            ("cluster.id=a\\", 1),
+            ("cluster.id=a\\", 2),
             ("cluster.id=\\u00g0", 1),
         ] {
             let error_line = read_meta_properties(text.as_bytes()).map_err(|error| error.line);

@@ -1,6 +1,5 @@
 //! The directory of profiles. Each is a Kafka client properties file, and the file `default` names one of them.
 
-use std::fmt::Write as _;
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
@@ -107,8 +106,7 @@ impl Store {
     pub(super) fn save(&self, name: &str, saved: &SavedProfile) -> Result<(), CliError> {
         let mut text = format!("{SERVERS}={}\n", saved.addresses.0.join(","));
         for (key, value) in saved.properties.pairs() {
-            // Writing to a String cannot fail.
-            let _ = writeln!(text, "{}={}", escape(key, " =:#!"), escape(value, ""));
+            text.push_str(&millrace_properties::format_line(key, value));
         }
         write_private(&self.path(name)?, text.as_bytes())
     }
@@ -135,23 +133,4 @@ impl Store {
     pub(super) fn set_default(&self, name: Option<&str>) -> Result<(), CliError> {
         write_private(&self.0.join("default"), format!("{}\n", name.unwrap_or_default()).as_bytes())
     }
-}
-
-/// Escapes text for a properties file, with a backslash before the `special` characters and before
-/// a leading space. The result is ASCII, because Java reads such files as ISO 8859-1.
-fn escape(text: &str, special: &str) -> String {
-    let mut out = String::new();
-    for unit in text.encode_utf16() {
-        match char::from_u32(unit.into()) {
-            Some('\n') => out.push_str("\\n"),
-            Some(c) if c == '\\' || special.contains(c) || c == ' ' && out.is_empty() => {
-                out.extend(['\\', c]);
-            }
-            Some(c @ ' '..='~') => out.push(c),
-            Some(_) | None => {
-                let _ = write!(out, "\\u{unit:04x}");
-            }
-        }
-    }
-    out
 }

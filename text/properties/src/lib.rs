@@ -1,5 +1,5 @@
-//! Parses Java's `.properties` syntax, which `server.properties` and client configuration files
-//! use.
+//! Parses and writes Java's `.properties` syntax, which `server.properties`, `meta.properties` and
+//! client configuration files use.
 //!
 //! It supports `#` and `!` comments, the separators `=`, `:` and whitespace, backslash escapes, and
 //! line continuation with a trailing backslash. Source: the documentation of
@@ -8,6 +8,8 @@
 #![forbid(unsafe_code)]
 
 pub mod decode;
+
+use std::fmt::Write as _;
 
 /// A key and its value, with their location in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +71,31 @@ pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
     Ok(properties)
 }
 
+/// Formats a property as one line, with its line feed. The line is ASCII, because Java reads such
+/// files as ISO-8859-1.
+pub fn format_line(key: &str, value: &str) -> String {
+    format!("{}={}\n", escape(key, " =:#!"), escape(value, ""))
+}
+
+/// Escapes a key or a value. The `special` characters and a leading space also get a backslash.
+fn escape(text: &str, special: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for unit in text.encode_utf16() {
+        match char::from_u32(unit.into()) {
+            Some('\n') => out.push_str("\\n"),
+            Some(c) if c == '\\' || special.contains(c) || c == ' ' && out.is_empty() => {
+                out.extend(['\\', c]);
+            }
+            Some(c @ ' '..='~') => out.push(c),
+            Some(_) | None => {
+                // Writing to a String cannot fail.
+                let _ = write!(out, "\\u{unit:04x}");
+            }
+        }
+    }
+    out
+}
+
 const fn is_blank(character: char) -> bool {
     matches!(character, ' ' | '\t' | '\x0c')
 }
@@ -105,7 +132,7 @@ fn unescape(text: &str) -> Option<String> {
         let escaped = if character == '\\' { characters.next() } else { None };
         if escaped == Some('u') {
             let digits: String = characters.by_ref().take(4).collect();
-            if digits.len() != 4 {
+            if digits.len() != 4 || digits.starts_with('+') {
                 return None;
             }
             units.push(u16::from_str_radix(&digits, 16).ok()?);
@@ -177,6 +204,16 @@ mod tests {
         assert_eq!(first_pair(r"a\=b\:c\ d=e"), ("a=b:c d".into(), "e".into()));
         assert_eq!(first_pair(r"a=\t\u00e4\ud83d\ude00\q"), ("a".into(), "\tä😀q".into()));
         assert_eq!(parse("a=1\nb=\\u00g0"), Err(BadEscape { line: 2 }));
+    }
+
+    #[test]
+    fn formatted_line_is_ascii_and_parses_to_the_same_property() {
+        for text in ["", " a b ", "#=:!\\", "=\t\r\n\x0c", "é水😀"] {
+            let line = format_line(text, text);
+
+            assert!(line.is_ascii(), "{line}");
+            assert_eq!(pairs(&line), [(text.into(), text.into())], "{line}");
+        }
     }
 
     #[test]

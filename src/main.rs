@@ -19,11 +19,11 @@ use millrace_config::{
     BrokerConfig, Flags, Inputs, Loaded, TABLES, env, load, logging_despite_errors,
 };
 use millrace_logging::target;
-use millrace_properties::decode::decode;
 use millrace_replication::random::Random;
 use millrace_server::admin::{Admin, MetricSources};
 use millrace_server::startup::founding::StartPlan;
 use millrace_server::{Bound, Machine, Server, startup};
+use millrace_text::decode::decode_properties;
 use millrace_text::version;
 use millrace_uring::MapLargeBlocks;
 use mimalloc::MiMalloc;
@@ -188,9 +188,10 @@ fn exit_on_signals_as_init() {
 /// report the error in the configured format.
 fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
     let file = match &serve.config {
-        Some(path) => {
-            Some(read_text(path).map_err(|error| format!("--config {}: {error}", path.display()))?)
-        }
+        Some(path) => Some(
+            read_properties(path)
+                .map_err(|error| format!("--config {}: {error}", path.display()))?,
+        ),
         None => None,
     };
 
@@ -243,8 +244,8 @@ fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
     Ok(loaded)
 }
 
-fn read_text(path: &Path) -> Result<String, Box<dyn Error>> {
-    Ok(decode(&std::fs::read(path)?)?)
+fn read_properties(path: &Path) -> Result<String, Box<dyn Error>> {
+    Ok(decode_properties(&std::fs::read(path)?)?)
 }
 
 /// Returns all environment variables that are valid UTF-8. A configuration variable that is not is

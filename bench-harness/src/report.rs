@@ -137,7 +137,7 @@ pub fn figures_table(figures: &Figures) -> String {
 /// Reads a JSON file of results, in any encoding that an editor may have given it.
 pub fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
     let read = || -> Result<T> {
-        let text = millrace_properties::decode::decode(&std::fs::read(path)?);
+        let text = millrace_text::decode::decode(&std::fs::read(path)?);
         Ok(serde_json::from_str(&text?)?)
     };
     read().with_context(|| format!("cannot read {}", path.display()))

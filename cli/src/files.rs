@@ -5,22 +5,15 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 use std::time::Duration;
 
-use millrace_properties::decode::{DecodeError, decode};
+use millrace_text::decode::decode;
 use millrace_uring::{DirectoryLock, LOCK_FILE, lock_directory};
 use tempfile::NamedTempFile;
 
 use crate::error::CliError;
 
-/// Reads a file, or standard input for `-`. The text may have a byte-order mark or be UTF-16.
+/// Reads a file, or standard input for `-`. The text is UTF-8, or UTF-16 with a byte-order mark.
 /// Lines may end in CR or CR LF, and are returned with LF.
 pub(crate) fn read_text(path: &Path) -> Result<String, CliError> {
-    read_with(path, decode)
-}
-
-fn read_with(
-    path: &Path,
-    decode: fn(&[u8]) -> Result<String, DecodeError>,
-) -> Result<String, CliError> {
     let bytes = if path.as_os_str() == "-" {
         let mut bytes = Vec::new();
         io::stdin().read_to_end(&mut bytes).map(|_| bytes)
@@ -34,13 +27,9 @@ fn read_with(
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// Returns the first line of a password file. A guessed encoding would silently change the password.
+/// Returns the first line of a password file.
 pub(crate) fn read_password(path: &Path) -> Result<String, CliError> {
-    let text = read_with(path, |bytes| match bytes {
-        // These are the byte-order marks of UTF-16. Any other file must be valid UTF-8.
-        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => decode(bytes),
-        _ => str::from_utf8(bytes).or(Err(DecodeError::Malformed)).and_then(|_| decode(bytes)),
-    })?;
+    let text = read_text(path)?;
     let line = text.lines().next().filter(|line| !line.is_empty()).map(str::to_owned);
     line.ok_or_else(|| CliError::usage(format!("{}: the first line is empty", path.display())))
 }

@@ -146,8 +146,8 @@ impl Store {
                 CliError::usage(format!("--config {}: {error}", path.display()))
             };
             let bytes = std::fs::read(path).map_err(|error| invalid(&error))?;
-            let text =
-                millrace_properties::decode::decode(&bytes).map_err(|error| invalid(&error))?;
+            let text = millrace_text::decode::decode_properties(&bytes)
+                .map_err(|error| invalid(&error))?;
             let properties = millrace_properties::parse(&text)
                 .map_err(|error| invalid(&format!("line {} has a malformed escape", error.line)))?;
             settings.extend(properties.into_iter().map(|property| (property.key, property.value)));

@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod decode;
 pub mod escapes;
 mod nearest;
 pub mod pattern;

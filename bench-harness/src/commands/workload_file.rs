@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context as _, Error, Result, anyhow, bail, ensure};
 use clap::Parser;
 use millrace_load::plan::Plan;
-use millrace_properties::decode::decode;
+use millrace_text::decode::decode;
 use serde_norway::{Mapping, Value};
 
 use super::{PlanArgs, WarmupArgs};

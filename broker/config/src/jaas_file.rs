@@ -8,10 +8,10 @@ use std::path::Path;
 
 use millrace_sasl::Secret;
 use millrace_sasl::jaas::{self, Entry, JaasError};
+use millrace_text::decode::decode;
 
 use super::layers::Inputs;
 use super::sasl::MODULES;
-use millrace_properties::decode::decode;
 
 const PROPERTY: &str = "java.security.auth.login.config";
 const SECTION: &str = "KafkaServer";

@@ -19,7 +19,7 @@ Later sources override earlier ones: built-in defaults, the properties file (`--
 variables, and flags (`--set key=value` and the named flags). At run time these are overridden by the cluster-wide
 dynamic configuration, then by a broker's own dynamic configuration, then by a topic's overrides.
 
-- The file uses Java properties syntax, in UTF-8, ISO-8859-1 or UTF-16, with or without a byte-order mark.
+- The file uses Java properties syntax, in UTF-8 or ISO-8859-1. With a byte-order mark, it is UTF-8 or UTF-16.
   The `server.properties` of an Apache Kafka KRaft node works unchanged.
 - Environment variables are named as in Kafka's container image: `KAFKA_` and the name in upper
   case, with `_` for `.`, `__` for `_` and `___` for `-`. Both `KAFKA_LOG_RETENTION_HOURS` and

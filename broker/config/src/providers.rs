@@ -9,11 +9,11 @@
 use std::path::{Component, Path, PathBuf};
 
 use millrace_replication::config_key::split_list;
+use millrace_text::decode::{DecodeError, decode, decode_properties};
 use millrace_text::pattern::{DEFAULT_COMPILED_BYTES_MAX, compile_anchored};
 use regex::Regex;
 
 use super::layers::{ConfigError, Inputs, Statics, is_secret};
-use millrace_properties::decode::{DecodeError, decode};
 
 const NAMES: &str = "config.providers";
 const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
@@ -176,7 +176,7 @@ impl Provider {
                 }
             }
             Self::File { allowed } => {
-                let text = read(inputs, allowed, Path::new(path))?;
+                let text = read(inputs, allowed, Path::new(path), decode_properties)?;
                 let properties = millrace_properties::parse(&text).map_err(|error| {
                     LookupError::Syntax { path: path.to_owned(), line: error.line }
                 })?;
@@ -188,13 +188,20 @@ impl Provider {
                     }
                 }
             }
-            Self::Directory { allowed } => read(inputs, allowed, &Path::new(path).join(key)),
+            Self::Directory { allowed } => {
+                read(inputs, allowed, &Path::new(path).join(key), decode)
+            }
         }
     }
 }
 
 /// Reads a text file that is under one of the `allowed` paths. An empty list allows every path.
-fn read(inputs: &Inputs<'_>, allowed: &[PathBuf], path: &Path) -> Result<String, LookupError> {
+fn read(
+    inputs: &Inputs<'_>,
+    allowed: &[PathBuf],
+    path: &Path,
+    decode: fn(&[u8]) -> Result<String, DecodeError>,
+) -> Result<String, LookupError> {
     // Normalizing keeps `..` from leaving an allowed directory. It would change the meaning of a
     // relative path, which only an empty list allows.
     let path = if allowed.is_empty() { path.to_owned() } else { normalize(path) };

@@ -13,7 +13,7 @@ use millrace_tuning::{
 
 use crate::error::CliError;
 use crate::output;
-use millrace_properties::decode::decode;
+use millrace_text::decode::decode;
 
 /// These values of the producer's `batch.size` are tried, starting at Kafka's default.
 const BATCHES: [u32; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];

@@ -6,8 +6,8 @@ use clap::Args;
 use millrace_host::Host;
 use millrace_host_checks::{LocatedFinding, check_directories, existing_ancestor};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
-use millrace_properties::decode::decode;
 use millrace_properties::{parse, split_list};
+use millrace_text::decode::decode_properties;
 use millrace_tuning::Plan;
 use millrace_uring::LOCK_FILE;
 
@@ -119,7 +119,7 @@ fn local_directories(host: &Host, reports: Vec<NodeReport>) -> Result<Vec<PathBu
 /// Reads the directories from a configuration file. As for the broker, variables override it.
 fn configured_directories(file: &Path) -> Result<Vec<PathBuf>, String> {
     let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
-    let text = decode(&bytes).map_err(|error| error.to_string())?;
+    let text = decode_properties(&bytes).map_err(|error| error.to_string())?;
     let properties =
         parse(&text).map_err(|error| format!("line {}: \\u needs four hex digits", error.line))?;
     let setting = |name: &str| {

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use millrace_properties::decode::DecodeError;
 use millrace_sasl::Mechanism;
 use millrace_sasl::jaas::JaasError;
+use millrace_text::decode::DecodeError;
 use millrace_tls::AcceptorError;
 use millrace_tls::keystore::KeystoreError;
 

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use millrace_properties::decode::decode;
+use millrace_text::decode::{decode, decode_properties};
 use millrace_text::{nearest, redact};
 
 use crate::config_error::{ConfigError, FileError};
@@ -84,7 +84,8 @@ impl Properties {
     }
 
     fn read_file(&mut self, path: &Path) -> Result<(), FileError> {
-        let properties = millrace_properties::parse(&read_text(path)?)
+        let text = decode_properties(&std::fs::read(path)?).map_err(FileError::Encoding)?;
+        let properties = millrace_properties::parse(&text)
             .map_err(|error| FileError::BadEscape { line: error.line })?;
         for property in properties {
             let origin = format!("line {} of {}", property.line, path.display());

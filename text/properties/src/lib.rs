@@ -7,8 +7,6 @@
 
 #![forbid(unsafe_code)]
 
-pub mod decode;
-
 use std::fmt::Write as _;
 
 /// A key and its value, with their location in the file.

@@ -328,6 +328,6 @@ fn read_profile(files: &[ProfileFile]) -> Result<BTreeMap<String, String>, FileE
 fn read_text(path: &str) -> Result<String, FileError> {
     let bytes = std::fs::read(path).map_err(|error| FileError::new(path, error))?;
     let text =
-        millrace_properties::decode::decode(&bytes).map_err(|error| FileError::new(path, error))?;
+        millrace_text::decode::decode(&bytes).map_err(|error| FileError::new(path, error))?;
     Ok(text.trim().to_owned())
 }

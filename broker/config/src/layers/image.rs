@@ -4,8 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use millrace_properties::decode::decode;
 use millrace_replication::config_key::split_list;
+use millrace_text::decode::decode;
 
 use super::{ConfigError, Inputs, Origin, Statics};
 use crate::BrokerConfig;

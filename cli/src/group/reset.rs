@@ -20,6 +20,7 @@ use crate::offsets::{EARLIEST, LATEST, offsets};
 use crate::output::{self, objects, table};
 use crate::selector::{SELECTOR, Selector, indexes};
 use crate::{Common, files, now_ms};
+use millrace_text::parse_iso_duration;
 use millrace_text::units::Unit;
 
 const EXAMPLES: &str = "\
@@ -420,57 +421,10 @@ fn unquoted(field: &str) -> String {
     }
 }
 
-/// Parses a duration with units, or the ISO 8601 subset of Java's `Duration`, `PnDTnHnMn.nS`, into
-/// milliseconds. Each part is optional.
+/// Parses a duration with units, or one of ISO 8601, into milliseconds.
 fn duration_ms(text: &str) -> Result<i64, String> {
-    const DATE_UNITS: &[(char, i64)] = &[('D', 86_400_000)];
-    const TIME_UNITS: &[(char, i64)] = &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)];
-
-    if let Ok(ms) = Unit::MILLISECONDS.convert(text) {
-        return Ok(ms);
-    }
-
-    let refuse = || format!("'{text}' is not a duration such as 7d, 1h30m, P7D or PT10.5S");
-    let upper = text.to_ascii_uppercase();
-    let rest = upper.strip_prefix('P').ok_or_else(refuse)?;
-    let (days, time) = rest.split_once('T').unwrap_or((rest, ""));
-    if days.is_empty() && time.is_empty() || rest.ends_with('T') {
-        return Err(refuse());
-    }
-
-    let mut ms = 0_i64;
-    for (part, units) in [(days, DATE_UNITS), (time, TIME_UNITS)] {
-        let mut rest = part;
-        for (unit, factor) in units {
-            if let Some((number, after)) = rest.split_once(*unit) {
-                let may_have_fraction = *unit == 'S';
-                let unit_ms = scaled(number, *factor, may_have_fraction).ok_or_else(refuse)?;
-                ms = ms.checked_add(unit_ms).ok_or_else(refuse)?;
-                rest = after;
-            }
-        }
-        if !rest.is_empty() {
-            return Err(refuse());
-        }
-    }
-    Ok(ms)
-}
-
-/// Multiplies a decimal number by `factor`. Only seconds may have a fraction, which is truncated to
-/// milliseconds.
-fn scaled(number: &str, factor: i64, may_have_fraction: bool) -> Option<i64> {
-    let (whole, fraction) = match number.split_once('.') {
-        Some((whole, fraction)) if may_have_fraction => (whole, fraction),
-        Some(_) => return None,
-        None => (number, ""),
-    };
-    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_digits(whole) || !is_digits(fraction) {
-        return None;
-    }
-
-    let millis: String = fraction.chars().chain("000".chars()).take(3).collect();
-    whole.parse::<i64>().ok()?.checked_mul(factor)?.checked_add(millis.parse().ok()?)
+    let ms = Unit::MILLISECONDS.convert(text).ok().or_else(|| parse_iso_duration(text));
+    ms.ok_or_else(|| format!("'{text}' is not a duration such as 7d, 1h30m, P7D or PT10.5S"))
 }
 
 fn datetime_ms(text: &str) -> Result<i64, String> {
@@ -486,16 +440,6 @@ mod tests {
     use clap::FromArgMatches as _;
 
     use super::*;
-
-    #[test]
-    fn durations_follow_iso_8601() {
-        assert_eq!(duration_ms("P1D"), Ok(86_400_000));
-        assert_eq!(duration_ms("PT1H30M"), Ok(5_400_000));
-        assert_eq!(duration_ms("p2dt0.25s"), Ok(172_800_250));
-        for invalid in ["", "P", "PT", "1D", "P1H", "PT1D", "PT1.5H", "PT-1S", "P1DT"] {
-            assert!(duration_ms(invalid).is_err(), "{invalid}");
-        }
-    }
 
     #[test]
     fn times_before_1970_select_the_first_record() {

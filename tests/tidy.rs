@@ -298,7 +298,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("tier/store", &["millrace-io", "millrace-text", "millrace-tls"]),
     ("tuning", &["millrace-host", "millrace-host-checks", "millrace-load", "millrace-uring"]),
-    ("tuning/checks", &["millrace-host", "millrace-net", "millrace-uring"]),
+    ("tuning/checks", &["millrace-host", "millrace-net", "millrace-text", "millrace-uring"]),
 ];
 
 /// Each component of a shard, and the other components that it may import.

@@ -21,11 +21,7 @@ pub fn short(count: f64) -> String {
 }
 
 /// Formats a size with a decimal unit.
+#[expect(clippy::cast_possible_truncation, reason = "a fraction of a byte does not matter")]
 pub fn bytes(count: f64) -> String {
-    match count {
-        count if count < 1e3 => format!("{count:.0} B"),
-        count if count < 1e6 => format!("{:.1} kB", count / 1e3),
-        count if count < 1e9 => format!("{:.1} MB", count / 1e6),
-        count => format!("{:.2} GB", count / 1e9),
-    }
+    millrace_text::units::format_bytes(count.round() as u64)
 }

@@ -1,7 +1,9 @@
-//! Parses durations such as `7d` or `1h30m`, and sizes such as `10GB` or `1.5GiB`.
+//! Parses and formats durations such as `7d` or `1h30m`, and sizes such as `10GB` or `1.5GiB`.
 
 use std::ops::RangeInclusive;
 use std::str::FromStr;
+
+use bytesize::ByteSize;
 
 const SECOND_US: u128 = 1_000_000;
 const MINUTE_US: u128 = 60 * SECOND_US;
@@ -208,6 +210,17 @@ pub fn setting_number(name: &str, value: &str) -> Option<Result<i64, UnitError>>
     if is_plain { None } else { Some(Unit::of_setting(name)?.parse(value)) }
 }
 
+/// Formats a size with a decimal unit, such as `1.5 MB` or `2.25 GB`.
+pub fn format_bytes(bytes: u64) -> String {
+    let places = if bytes < bytesize::GB { 1 } else { 2 };
+    format!("{:.places$}", ByteSize(bytes).display().si())
+}
+
+/// Formats a size with a binary unit, such as `3.7 GiB` or `8 MiB`.
+pub fn format_binary_bytes(bytes: u64) -> String {
+    ByteSize(bytes).display().iec().to_string().replace(".0 ", " ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -235,6 +248,14 @@ mod tests {
 
         let limited = Unit::SECONDS.within::<u32>(1..=60);
         assert_eq!(["0", "1m", "61s"].map(|text| limited(text).ok()), [None, Some(60), None]);
+    }
+
+    #[test]
+    fn sizes_are_formatted_with_the_largest_unit_that_fits() {
+        let sizes = [999, 8 << 20, 4_000_000_000];
+
+        assert_eq!(sizes.map(format_bytes), ["999 B", "8.4 MB", "4.00 GB"]);
+        assert_eq!(sizes.map(format_binary_bytes), ["999 B", "8 MiB", "3.7 GiB"]);
     }
 
     #[test]

@@ -144,18 +144,3 @@ impl Recommendation {
         }
     }
 }
-
-/// Formats a size with a binary unit, such as 3.7 GiB.
-pub(crate) fn bytes_text(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-
-    let needs_decimal = unit > 0 && value < 10.0 && value.fract() > 0.05;
-    let digits = usize::from(needs_decimal);
-    format!("{value:.digits$} {}", UNITS[unit])
-}

@@ -3,7 +3,6 @@
 //! The broker reports these findings about itself. The tuner also measures and applies their changes.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::cast_precision_loss, reason = "figures for people")]
 
 mod check;
 mod finding;

@@ -1,8 +1,9 @@
 //! Checks the limits of the process's control groups.
 
 use millrace_host::Host;
+use millrace_text::units::format_binary_bytes;
 
-use crate::finding::{Finding, Grade, Recommendation, Role, bytes_text};
+use crate::finding::{Finding, Grade, Recommendation, Role};
 
 /// A lower limit leaves no room for the page cache.
 const MEMORY_MIN: u64 = 2 << 30;
@@ -36,7 +37,7 @@ fn check_memory_limit(host: &Host, findings: &mut Vec<Finding>) {
     };
 
     let limit = host.memory_limit();
-    let current = limit.map_or("none".to_owned(), bytes_text);
+    let current = limit.map_or("none".to_owned(), format_binary_bytes);
     let is_small = limit.is_some_and(|bytes| bytes < MEMORY_MIN);
     let grade = if is_small { Grade::Warning } else { Grade::Good };
     findings.push(MEMORY.finding(current, grade, Vec::new()));

@@ -1,8 +1,9 @@
 //! Checks the kernel version, io_uring and the resource limits of the process.
 
 use millrace_host::Host;
+use millrace_text::units::format_binary_bytes;
 
-use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text};
+use crate::finding::{Change, Finding, Grade, Recommendation, Role};
 
 /// The kernel features that can only be found by probing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +111,7 @@ fn check_limits(host: &Host, findings: &mut Vec<Finding>) {
     let locked = limits.locked_bytes_soft;
     let is_low = locked.is_some_and(|bytes| bytes < LOCKED_BYTES_MIN);
     let grade = if is_low { Grade::Advice } else { Grade::Good };
-    let current = locked.map_or("unlimited".to_owned(), bytes_text);
+    let current = locked.map_or("unlimited".to_owned(), format_binary_bytes);
     let unit = Change::Unit { key: "LimitMEMLOCK", value: "infinity".to_owned() };
     findings.push(LOCKED.finding(current, grade, vec![unit]));
 }

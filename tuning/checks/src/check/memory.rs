@@ -1,8 +1,9 @@
 //! Checks swap, dirty page limits and the cost of new pages.
 
 use millrace_host::Host;
+use millrace_text::units::format_binary_bytes;
 
-use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text};
+use crate::finding::{Change, Finding, Grade, Recommendation, Role};
 
 /// If writers block at fewer dirty bytes than this, every burst is throttled.
 const DIRTY_MIN: u64 = 256 << 20;
@@ -39,7 +40,7 @@ fn check_swap(host: &Host, findings: &mut Vec<Finding>) {
     let grade = if is_eager { Grade::Advice } else { Grade::Good };
     let current = match swap {
         0 => "none".to_owned(),
-        swap => format!("{}, vm.swappiness {swappiness}", bytes_text(swap)),
+        swap => format!("{}, vm.swappiness {swappiness}", format_binary_bytes(swap)),
     };
     findings.push(SWAP.finding(current, grade, vec![Change::sysctl("vm.swappiness", 1)]));
 }
@@ -66,7 +67,12 @@ pub(super) fn check_backlog(host: &Host, speed: f64, findings: &mut Vec<Finding>
     #[allow(clippy::cast_possible_truncation, reason = "no disk comes near")]
     let speed = (speed as u64).max(1 << 20);
     let grade = if bytes / speed > BACKLOG_SECONDS_MAX { Grade::Advice } else { Grade::Good };
-    let current = format!("{}: {} s at {}/s", bytes_text(bytes), bytes / speed, bytes_text(speed));
+    let current = format!(
+        "{}: {} s at {}/s",
+        format_binary_bytes(bytes),
+        bytes / speed,
+        format_binary_bytes(speed)
+    );
     // Writeback should start after two seconds' worth of writes, and at 1 GiB at the latest.
     let change = Change::sysctl("vm.dirty_background_bytes", (2 * speed).min(1 << 30));
     findings.push(BACKLOG.finding(
@@ -97,14 +103,14 @@ fn check_dirty_limits(host: &Host, total: u64, findings: &mut Vec<Finding>) {
         // The new limit is a fifth of the memory, between 256 MiB and 4 GiB.
         let wanted = (total / 5).clamp(DIRTY_MIN, 4 << 30);
         let change = Change::sysctl("vm.dirty_bytes", wanted).with_twin("vm.dirty_ratio");
-        findings.push(LIMIT.finding(bytes_text(bytes), grade, vec![change]));
+        findings.push(LIMIT.finding(format_binary_bytes(bytes), grade, vec![change]));
     }
 
     if let Some(bytes) = limit("dirty_background") {
         let interval =
             host.number("/proc/sys/vm/dirty_writeback_centisecs").unwrap_or(WRITEBACK_CENTISECS);
         let mut changes = Vec::new();
-        let mut current = bytes_text(bytes);
+        let mut current = format_binary_bytes(bytes);
         let mut grade = Grade::Good;
         if bytes > DIRTY_BACKGROUND_MAX {
             let change = Change::sysctl("vm.dirty_background_bytes", 1 << 30);
@@ -149,7 +155,7 @@ fn check_page_supply(host: &Host, total: u64, findings: &mut Vec<Finding>) {
         let is_short = has_memory_to_spare && kib < MIN_FREE_KIB;
         let grade = if is_short { Grade::Advice } else { Grade::Good };
         let change = Change::sysctl("vm.min_free_kbytes", 4 * MIN_FREE_KIB);
-        findings.push(RESERVE.finding(bytes_text(kib << 10), grade, vec![change]));
+        findings.push(RESERVE.finding(format_binary_bytes(kib << 10), grade, vec![change]));
     }
 
     const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
@@ -187,7 +193,7 @@ mod tests {
         check_backlog(&host, 1e8, &mut findings);
 
         assert_eq!([findings[0].grade, findings[1].grade], [Grade::Good, Grade::Advice]);
-        assert_eq!(findings[1].current, "3.7 GiB: 40 s at 95 MiB/s");
+        assert_eq!(findings[1].current, "3.7 GiB: 40 s at 95.4 MiB/s");
         let two_seconds = Change::sysctl("vm.dirty_background_bytes", 200_000_000);
         assert_eq!(findings[1].changes, [two_seconds.with_twin("vm.dirty_background_ratio")]);
     }

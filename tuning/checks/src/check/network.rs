@@ -1,8 +1,9 @@
 //! Checks congestion control, connection backlogs and socket buffers.
 
 use millrace_host::Host;
+use millrace_text::units::format_binary_bytes;
 
-use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text, sysctl_path};
+use crate::finding::{Change, Finding, Grade, Recommendation, Role, sysctl_path};
 
 /// The file that selects the default TCP congestion control.
 pub const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
@@ -91,13 +92,13 @@ fn check_buffers(host: &Host, findings: &mut Vec<Finding>) {
     }
     if smallest_max < u64::MAX {
         let grade = if changes.is_empty() { Grade::Good } else { Grade::Advice };
-        findings.push(BUFFERS.finding(bytes_text(smallest_max), grade, changes));
+        findings.push(BUFFERS.finding(format_binary_bytes(smallest_max), grade, changes));
     }
 
     if let Some(bytes) = host.number("/proc/sys/net/core/wmem_max") {
         let grade = if bytes < SEND_MIN { Grade::Advice } else { Grade::Good };
         let change = Change::sysctl("net.core.wmem_max", BUFFER_MIN);
-        findings.push(SEND.finding(bytes_text(bytes), grade, vec![change]));
+        findings.push(SEND.finding(format_binary_bytes(bytes), grade, vec![change]));
     }
 }
 

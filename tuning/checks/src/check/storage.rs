@@ -1,8 +1,9 @@
 //! Checks the filesystem and the disk of the log directory.
 
 use millrace_host::{Disk, Host};
+use millrace_text::units::format_binary_bytes;
 
-use crate::finding::{Change, Finding, Grade, Recommendation, Role, bytes_text};
+use crate::finding::{Change, Finding, Grade, Recommendation, Role};
 use crate::probe::Probe;
 
 /// The usage of a filesystem.
@@ -194,7 +195,8 @@ pub(super) fn check_space(space: Space, findings: &mut Vec<Finding>) {
         free if free < space.total / 10 => Grade::Warning,
         _ => Grade::Good,
     };
-    let current = format!("{} of {}", bytes_text(space.free), bytes_text(space.total));
+    let current =
+        format!("{} of {}", format_binary_bytes(space.free), format_binary_bytes(space.total));
     findings.push(SPACE.finding(current, grade, Vec::new()));
 
     const INODES: Recommendation = Recommendation {

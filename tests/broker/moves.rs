@@ -143,8 +143,6 @@ fn balance_spreads_a_topic_over_the_disks_of_a_single_node() {
     node.client.request(&move_request(&node.dirs.path("a"), "t", (0..6).collect()), 2).unwrap();
     node.client.create_topic("t", 6, &[]);
 
-    let balance =
-        |options: &[&str]| run(node.broker.command("cluster balance --disks").args(options));
     let plan = "cluster balance --disks";
     wait_until("the plan has all replicas", || {
         run(&mut node.broker.command(plan)).contains("6 -> 2")

@@ -7,10 +7,10 @@
 //!
 //! The clients and the invariants of the other cluster runs are active too.
 
+mod client;
 mod copying;
 pub mod durability;
 mod outages;
-mod requests;
 pub mod retention;
 pub mod slow_nodes;
 pub mod space;
@@ -23,7 +23,7 @@ use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario, contract};
 use super::tier::Checked;
-use super::{Cluster, HEALING_NS, MS, Parameters, Plant, REPLICAS, SECOND};
+use super::{Cluster, MS, Parameters, Plant, REPLICAS, SECOND};
 use crate::outcome::Outcome;
 pub use copying::Transfer;
 pub use outages::Fault;
@@ -110,6 +110,14 @@ impl Script for Run {
         }
         Ok(())
     }
+
+    fn retry_pause_ms(_: u64) -> u64 {
+        RETRY_MS
+    }
+
+    fn on_retry(&mut self) {
+        self.retries += 1;
+    }
 }
 
 impl Run {
@@ -151,7 +159,7 @@ impl Run {
 
     /// Forms the cluster, creates the topics and starts the clients.
     fn begin(&mut self) -> Checked {
-        self.until("the cluster forms", |cluster| {
+        self.await_cluster("the cluster forms", |cluster| {
             cluster.image().live_brokers().count() == cluster.terms.brokers()
         })?;
         self.create_replicated_topic(TOPIC, controller::PARTITIONS)?;
@@ -201,23 +209,6 @@ impl Run {
             });
             leader.high_watermark().is_some() && supporters.count() >= leader.voters().majority()
         })
-    }
-
-    fn until(&mut self, goal: &str, is_reached: impl Fn(&Cluster) -> bool) -> Checked {
-        let deadline = self.cluster.now + HEALING_NS;
-        while !is_reached(&self.cluster) {
-            if self.cluster.now > deadline {
-                return Err(format!("it never happens that {goal}"));
-            }
-            self.pause(RETRY_MS)?;
-        }
-        Ok(())
-    }
-
-    /// Adds a step of the scenario to the output of `--tell`.
-    fn trace(&mut self, step: std::fmt::Arguments<'_>) {
-        let now = self.cluster.now;
-        self.cluster.nodes[0].world.trace_mut().line(format_args!("{now} script: {step}"));
     }
 
     const fn rng(&mut self) -> &mut Rng {

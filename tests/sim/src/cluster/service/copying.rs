@@ -12,13 +12,14 @@ use millrace_net::messages::alter_partition_reassignments::{
 use millrace_net::messages::create_topics::CreatableTopic;
 
 use super::Run;
-use super::requests::{Target, batch, config};
+use super::client::batch;
 use crate::cluster::network::PAYLOAD;
 use crate::cluster::node::{Node, PORT, id_of};
-use crate::cluster::script::Script as _;
+use crate::cluster::script::{Script as _, Target};
 use crate::cluster::tier::Checked;
 use crate::cluster::topics::assigned_topic;
 use crate::cluster::{MS, Plant, SECOND};
+use crate::requests;
 
 const TOPIC: &str = "backlog";
 const BATCH_BYTES: usize = 8 << 10;
@@ -107,7 +108,7 @@ impl Run {
         let topics =
             vec![ReassignableTopic { name: TOPIC.to_owned(), partitions: partitions.collect() }];
         let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
-        self.retry(Target::Node(plan.sender), &request, 0, |response| response.error_code)?;
+        self.execute(Target::Node(plan.sender), &request, 0)?;
 
         self.check_copying(plan)?;
         self.end()
@@ -120,7 +121,7 @@ impl Run {
 
         let incarnations = self.cluster.nodes[plan.receiver].incarnations;
         self.cluster.nodes[plan.receiver].stop();
-        self.until("the receiver stops", |cluster| {
+        self.await_cluster("the receiver stops", |cluster| {
             let node = &cluster.nodes[plan.receiver];
             !node.is_up() || node.incarnations > incarnations
         })?;
@@ -161,10 +162,10 @@ impl Run {
         ];
 
         let topic = CreatableTopic {
-            configs: settings.map(config).into(),
+            configs: requests::topic_configs(&settings),
             ..assigned_topic(TOPIC, (0..plan.partitions).map(|_| nodes.iter().copied()))
         };
-        self.create_topic(plan.sender, topic)
+        self.ensure_topic(Target::Node(plan.sender), topic)
     }
 
     fn write_backlog(&mut self, plan: Plan) -> Checked {

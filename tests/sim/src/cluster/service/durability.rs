@@ -1,23 +1,21 @@
 //! Directed scenarios in which three nodes with default settings must keep what they have acknowledged.
 
 use millrace_io::ListenerId;
-use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_world::DiskStall;
 
 use super::Run;
-use super::requests::{Target, batch, produce_request};
+use super::client::{batch, produce_request};
 use super::retention::{TOPIC, is_in_sync, require};
 use crate::cluster::node::{Node, id_of};
-use crate::cluster::script::Script as _;
+use crate::cluster::script::{Script as _, Target};
 use crate::cluster::terms::{Control, Scenario};
 use crate::cluster::tier::Checked;
 use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, MS, Parameters, Plant, REPLICAS, SECOND};
 use crate::link::{Link, Socket};
 use crate::oracle::Contract;
+use crate::requests;
 use crate::setup::LOG_DIR;
 
 /// The first node is the controller, and the next one leads the only partition.
@@ -34,9 +32,9 @@ fn start(seed: u64, plant: Plant, replicas: &[usize], records: u64) -> Checked<R
         ..Parameters::scripted(seed, REPLICAS, Scenario::Service)
     };
     let mut run = Run::of(Cluster::new(terms, false));
-    run.until("the cluster forms", |cluster| cluster.nodes.iter().all(Node::is_serving))?;
+    run.await_cluster("the cluster forms", |cluster| cluster.nodes.iter().all(Node::is_serving))?;
 
-    run.create_topic(0, assigned_topic(TOPIC, [replicas.iter().copied()]))?;
+    run.ensure_topic(Target::Node(0), assigned_topic(TOPIC, [replicas.iter().copied()]))?;
     for key in 0..records {
         run.write(Target::Leader(TOPIC, 0), TOPIC, 0, batch(key, b"line"))?;
     }
@@ -77,7 +75,7 @@ pub fn append_while_isr_shrinks(seed: u64, plant: Plant) -> Checked {
 
     run.cluster.nodes[LEADER].lose_power(run.cluster.now + SECOND);
     run.cluster.nodes[FOLLOWER].lose_power(run.cluster.now + SECOND);
-    run.until("both replicas are back", is_in_sync)?;
+    run.await_cluster("both replicas are back", is_in_sync)?;
     for node in [LEADER, FOLLOWER] {
         let mut logs = run.cluster.nodes[node].logs_of(TOPIC);
         require(logs.any(|(_, log)| log.log_end_offset().0 == 4), "all records survive")?;
@@ -107,9 +105,7 @@ pub fn trim_before_crash(seed: u64, loses_power: bool) -> Checked {
     const START: i64 = 7;
     let mut run = start(seed, Plant::None, &[LEADER, FOLLOWER, 0], 12)?;
 
-    let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: START }];
-    let topics = vec![DeleteRecordsTopic { name: TOPIC.to_owned(), partitions }];
-    let request = DeleteRecordsRequest { topics, timeout_ms: 30_000 };
+    let request = requests::delete_records(TOPIC, 0, START, 30_000);
     // The followers' slow disks must delay the response.
     for node in [FOLLOWER, 0] {
         let until = run.cluster.now + 900 * MS;
@@ -117,9 +113,7 @@ pub fn trim_before_crash(seed: u64, loses_power: bool) -> Checked {
             DiskStall { dir: format!("{LOG_DIR}/{TOPIC}-0").into(), until, blocks_shards: false };
         run.cluster.nodes[node].world.stall_disk(stall);
     }
-    run.retry(Target::Leader(TOPIC, 0), &request, 1, |response| {
-        response.topics[0].partitions[0].error_code
-    })?;
+    run.execute(Target::Leader(TOPIC, 0), &request, 1)?;
 
     for node in &mut run.cluster.nodes {
         if loses_power {

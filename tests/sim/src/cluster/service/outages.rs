@@ -5,6 +5,7 @@
 use millrace_world::{DiskStall, Faults, SlowLookups};
 
 use super::{RACKS, Run};
+use crate::cluster::script::Script as _;
 use crate::cluster::tier::Checked;
 use crate::cluster::{MS, SECOND};
 use crate::setup::LOG_DIR;

@@ -8,28 +8,22 @@ use std::path::Path;
 
 use millrace_engine::{BatchBuilder, BatchSpec, Log, Offset};
 use millrace_net::ErrorCode;
-use millrace_net::messages::alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
 use millrace_net::messages::create_topics::CreatableTopic;
-use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_replication::image::Partition;
 use millrace_shard::metrics::counters::{Counter, Counters};
 use millrace_world::Faults;
 
 use super::Run;
-use super::requests::{Target, config, fetch_request};
+use super::client::fetch_request;
 use crate::cluster::node::{Node, id_of};
-use crate::cluster::script::Script as _;
+use crate::cluster::script::{Script as _, Target};
 use crate::cluster::terms::{Control, Scenario, contract};
 use crate::cluster::tier::Checked;
 use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, Parameters, REPLICAS, SECOND};
 use crate::compression;
 use crate::outcome::Outcome;
+use crate::requests;
 
 pub(super) const TOPIC: &str = "kept";
 pub(super) const OTHER_TOPIC: &str = "other";
@@ -129,7 +123,7 @@ pub fn play(seed: u64, report: Option<&mut dyn FnMut(&str)>) -> Outcome {
     let has_voters =
         |node: &Node| node.quorum().is_some_and(|quorum| quorum.voters().all.len() == REPLICAS);
     let result = run
-        .until("the cluster forms", |cluster| {
+        .await_cluster("the cluster forms", |cluster| {
             cluster.nodes.iter().all(|node| node.is_serving() && has_voters(node))
         })
         .and_then(|()| part(&mut run, troubled));
@@ -180,13 +174,13 @@ impl Run {
             |leader| (0..count).map(move |step| (first + (leader + step) % count) % REPLICAS);
         let min_isr = if count == REPLICAS { "2" } else { "1" };
         let topic = CreatableTopic {
-            configs: vec![
-                config(("min.insync.replicas", min_isr)),
-                config(("millrace.merge.ms", "0")),
-            ],
+            configs: requests::topic_configs(&[
+                ("min.insync.replicas", min_isr),
+                ("millrace.merge.ms", "0"),
+            ]),
             ..assigned_topic(name, (0..count).map(nodes_of))
         };
-        self.create_topic(0, topic)?;
+        self.ensure_topic(Target::Node(0), topic)?;
         self.idle(2)
     }
 
@@ -243,12 +237,12 @@ impl Run {
             self.cluster.nodes[node].kill(self.cluster.now + SECOND);
         }
         self.idle(4)?;
-        self.until("the replicas are in sync", is_in_sync)
+        self.await_cluster("the replicas are in sync", is_in_sync)
     }
 
     fn take_down(&mut self, node: usize) -> Checked {
         self.cluster.nodes[node].kill(u64::MAX);
-        self.until("the node is fenced", |cluster| {
+        self.await_cluster("the node is fenced", |cluster| {
             cluster.image().live_brokers().count() < REPLICAS
         })?;
         self.idle(2)
@@ -268,13 +262,15 @@ impl Run {
         self.fill(TOPIC, 9, 0)?;
         self.add_foreign_file(troubled);
         self.fill(TOPIC, 4, 0)?;
-        self.until("the node leaves the ISRs", |cluster| is_outside_isrs(cluster, troubled))?;
+        self.await_cluster("the node leaves the ISRs", |cluster| {
+            is_outside_isrs(cluster, troubled)
+        })?;
         self.idle(10)?;
         let node = &self.cluster.nodes[troubled];
         require(gauge(node, |counters| &counters.retention_disk_blocked) == 1, "the node alerts")?;
 
         self.cluster.nodes[troubled].heal();
-        self.until("the node is in sync and leads again", |cluster| {
+        self.await_cluster("the node is in sync and leads again", |cluster| {
             leads(cluster, troubled) && is_in_sync(cluster)
         })
     }
@@ -355,7 +351,7 @@ impl Run {
         require(is_outside_isrs(&self.cluster, troubled), "they stay out of the ISRs")?;
 
         self.cluster.nodes[troubled].heal();
-        self.until("the node is complete", is_in_sync)
+        self.await_cluster("the node is complete", is_in_sync)
     }
 
     fn shortened_leader(&mut self, troubled: usize) -> Checked {
@@ -365,7 +361,7 @@ impl Run {
         self.cluster.rules.set_stale(Some(troubled));
         self.shorten(troubled);
         self.cluster.nodes[troubled].resume();
-        self.until("the shortened replica leads", |cluster| {
+        self.await_cluster("the shortened replica leads", |cluster| {
             cluster.nodes[troubled].is_serving() && leads(cluster, troubled)
         })?;
         self.fill(TOPIC, 1, 0)?;
@@ -376,7 +372,7 @@ impl Run {
         require(code == Some(ErrorCode::KafkaStorageError.code()), "a consumer must retry")?;
 
         self.cluster.nodes[next(troubled)].resume();
-        self.until("both replicas are complete", |cluster| {
+        self.await_cluster("both replicas are complete", |cluster| {
             is_in_sync(cluster) && !logs(&cluster.nodes[troubled]).any(Log::is_shortened)
         })?;
         self.cluster.rules.set_stale(None);
@@ -387,7 +383,7 @@ impl Run {
     fn shortened_survivor(&mut self, troubled: usize) -> Checked {
         let leader = next(troubled);
         let topic = assigned_topic(TOPIC, std::iter::once([leader, troubled]));
-        self.create_topic(0, topic)?;
+        self.ensure_topic(Target::Node(0), topic)?;
         self.idle(2)?;
         self.fill(TOPIC, 6, 0)?;
 
@@ -400,7 +396,7 @@ impl Run {
         require(gauge(node, |counters| &counters.replica_rebuilds) == 0, "it keeps its records")?;
 
         self.cluster.nodes[leader].resume();
-        self.until("both replicas are complete", |cluster| {
+        self.await_cluster("both replicas are complete", |cluster| {
             is_in_sync(cluster) && !logs(&cluster.nodes[troubled]).any(Log::is_shortened)
         })?;
         self.cluster.rules.set_stale(None);
@@ -410,7 +406,7 @@ impl Run {
     fn small_disk(&mut self, troubled: usize) -> Checked {
         self.guard = None;
         self.replace_disk(troubled, DISK_BYTES / 2)?;
-        self.until("the node is back", is_in_sync)?;
+        self.await_cluster("the node is back", is_in_sync)?;
         self.create_on(TOPIC, 0, REPLICAS)?;
         self.fill_undisturbed(20)?;
         self.idle(2)?;
@@ -421,7 +417,7 @@ impl Run {
         self.fill(TOPIC, 20, 0)?;
         require(stored_mib(&self.cluster.nodes[next(troubled)]) >= 15, "the others grow")?;
         self.cluster.nodes[troubled].resume();
-        self.until("the small node is in sync again", is_in_sync)
+        self.await_cluster("the small node is in sync again", is_in_sync)
     }
 
     pub(super) fn replace_disk(&mut self, node: usize, bytes: u64) -> Checked {
@@ -459,7 +455,7 @@ impl Run {
         self.create_on(TOPIC, 0, REPLICAS)?;
         self.fill(TOPIC, 24, 0)?;
         self.replace_disk(troubled, DISK_BYTES)?;
-        self.until("an equal disk gets in sync", is_in_sync)?;
+        self.await_cluster("an equal disk gets in sync", is_in_sync)?;
         self.idle(3)?;
 
         self.guard = Some(Guard::of(&self.cluster));
@@ -479,12 +475,10 @@ impl Run {
 
         self.guard = None;
         for partition_index in 0..3 {
-            let partitions = vec![DeleteRecordsPartition { partition_index, offset: -1 }];
-            let topics = vec![DeleteRecordsTopic { name: TOPIC.to_owned(), partitions }];
-            let request = DeleteRecordsRequest { topics, timeout_ms: 0 };
+            let request = requests::delete_records(TOPIC, partition_index, -1, 0);
             self.retry(Target::Leader(TOPIC, partition_index), &request, 1, |_| 0)?;
         }
-        self.until("the small disk gets in sync after a trim", is_in_sync)
+        self.await_cluster("the small disk gets in sync after a trim", is_in_sync)
     }
 
     fn flood(&mut self, troubled: usize) -> Checked {
@@ -534,7 +528,7 @@ impl Run {
         self.take_down(troubled)?;
         self.fill_compressible(25)?;
         self.cluster.nodes[troubled].resume();
-        self.until("the node catches up", is_in_sync)?;
+        self.await_cluster("the node catches up", is_in_sync)?;
         require(stored_mib(&self.cluster.nodes[troubled]) == 25, "the node has all records")?;
 
         self.guard = None;
@@ -556,13 +550,8 @@ impl Run {
         self.fill(TOPIC, 26, 0)?;
         self.fill(OTHER_TOPIC, 14, 0)?;
 
-        let partitions = vec![ReassignablePartition {
-            partition_index: 0,
-            replicas: Some(vec![id_of(troubled).0]),
-        }];
-        let topics = vec![ReassignableTopic { name: OTHER_TOPIC.to_owned(), partitions }];
-        let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
-        self.retry(Target::Node(0), &request, 0, |response| response.error_code)?;
+        let request = requests::reassign(OTHER_TOPIC, Some(vec![id_of(troubled).0]));
+        self.execute(Target::Node(0), &request, 0)?;
         self.idle(15)?;
         let waiting =
             gauge(&self.cluster.nodes[troubled], |counters| &counters.replicas_awaiting_room);
@@ -577,7 +566,7 @@ impl Run {
         require(copied_bytes(&self.cluster) == 0, "the copy makes way for producers")?;
 
         self.cluster.nodes[troubled].set_disk_size(4 * DISK_BYTES);
-        self.until("the move ends", |cluster| {
+        self.await_cluster("the move ends", |cluster| {
             cluster
                 .image()
                 .partition(OTHER_TOPIC, 0)
@@ -590,14 +579,13 @@ impl Run {
         self.create_on(OTHER_TOPIC, 0, REPLICAS)?;
         self.fill(OTHER_TOPIC, 14, 0)?;
         self.take_down(troubled)?;
-        let request =
-            DeleteTopicsRequest { topic_names: vec![OTHER_TOPIC.to_owned()], ..Default::default() };
+        let request = requests::delete_topic(OTHER_TOPIC, 0);
         self.retry(Target::Node(next(troubled)), &request, 4, |response| {
             response.responses[0].error_code
         })?;
 
         self.cluster.nodes[troubled].resume();
-        self.until("the node frees the space", |cluster| {
+        self.await_cluster("the node frees the space", |cluster| {
             is_in_sync(cluster) && cluster.nodes[troubled].world.disk().used_bytes() < 2 * MIB
         })?;
         self.create_on(TOPIC, 0, REPLICAS)?;
@@ -614,17 +602,17 @@ impl Run {
 
         let limit = [("retention.ms", "1000"), ("retention.bytes", "1")][self.cluster.rng.index(2)];
         let topic = CreatableTopic {
-            configs: vec![config(limit), config(("internal.segment.bytes", "200000"))],
+            configs: requests::topic_configs(&[limit, ("internal.segment.bytes", "200000")]),
             ..assigned_topic(TOPIC, [[leader, next(leader), next(next(leader))]])
         };
-        self.create_topic(0, topic)?;
+        self.ensure_topic(Target::Node(0), topic)?;
         self.fill(TOPIC, 1, 0)?;
         self.idle(5)?;
 
         self.guard = None;
         self.take_down(leader)?;
         self.cluster.nodes[leader].resume();
-        self.until("all replicas follow the new leader's deletion", |cluster| {
+        self.await_cluster("all replicas follow the new leader's deletion", |cluster| {
             is_in_sync(cluster)
                 && cluster.nodes.iter().flat_map(logs).all(|log| log.log_start_offset().0 > 0)
         })
@@ -642,7 +630,7 @@ impl Run {
             }
             self.cluster.nodes[node].lose_power(self.cluster.now + SECOND);
             self.cluster.nodes[node].world.jump_wall(365 * DAY_MS);
-            self.until("the node is back", is_in_sync)?;
+            self.await_cluster("the node is back", is_in_sync)?;
             self.idle(18)?;
         }
 
@@ -702,7 +690,7 @@ impl Run {
             node.kill(self.cluster.now + SECOND);
             node.world.jump_wall(30 * DAY_MS);
         }
-        self.until("all records expire", |cluster| {
+        self.await_cluster("all records expire", |cluster| {
             is_in_sync(cluster)
                 && cluster.nodes.iter().flat_map(logs).all(|log| log.size_bytes() == 0)
         })

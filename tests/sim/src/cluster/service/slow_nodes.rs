@@ -12,19 +12,20 @@ pub mod comparison;
 pub mod handovers;
 mod load;
 
-use millrace_net::messages::create_topics::CreatableTopic;
 use millrace_replication::BrokerId;
 use millrace_replication::image::Partition;
 use millrace_world::DiskStall;
 
 use self::load::{Load, TOPIC};
 use super::Run;
-use super::requests::{Target, batch, config};
+use super::client::batch;
 use crate::cluster::node::id_of;
+use crate::cluster::script::{Script as _, Target};
 use crate::cluster::terms::{Control, Scenario, contract};
 use crate::cluster::tier::Checked;
 use crate::cluster::{Cluster, MS, Parameters, SECOND};
 use crate::outcome::Outcome;
+use crate::requests;
 use crate::setup::LOG_DIR;
 
 /// A stuttering node stops for this long in every period.
@@ -257,15 +258,10 @@ impl Play {
 
     fn create_indispensable_topics(&mut self) -> Checked {
         INDISPENSABLE.into_iter().try_for_each(|(name, replication_factor, min_isr)| {
-            let topic = CreatableTopic {
-                name: name.to_owned(),
-                num_partitions: 3,
-                replication_factor,
-                configs: vec![config(("min.insync.replicas", min_isr))],
-                assignments: Vec::new(),
-            };
+            let topic =
+                requests::topic(name, 3, replication_factor, &[("min.insync.replicas", min_isr)]);
             self.load.add_background_topic(name, 3);
-            self.run.create_topic(0, topic)
+            self.run.ensure_topic(Target::Node(0), topic)
         })
     }
 

@@ -4,21 +4,21 @@
 //! The invariant is that background work never causes a refused write. Producers always have room here,
 //! so no disk may become full.
 
-use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::messages::create_topics::CreatableTopic;
 use millrace_world::Faults;
 
 use super::Run;
-use super::requests::{Target, batch, config};
+use super::client::batch;
 use super::retention::{MIB, OTHER_TOPIC, TOPIC, gauge, is_in_sync, require};
 use crate::cluster::node::Node;
-use crate::cluster::script::Script as _;
+use crate::cluster::script::{Script as _, Target};
 use crate::cluster::terms::{Control, Scenario, contract};
 use crate::cluster::tier::Checked;
 use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, Parameters, REPLICAS};
-use crate::compression::{self, CODEC, LAG_MS};
+use crate::compression::{CODEC, LAG_MS};
 use crate::outcome::Outcome;
+use crate::requests;
 
 /// Such a disk has a headroom of 1.5 MiB.
 const DISK_BYTES: u64 = 24 * MIB;
@@ -57,7 +57,7 @@ impl Run {
     fn store_originals(&mut self) -> Checked {
         let has_voters =
             |node: &Node| node.quorum().is_some_and(|quorum| quorum.voters().all.len() == REPLICAS);
-        self.until("the cluster forms", |cluster| {
+        self.await_cluster("the cluster forms", |cluster| {
             cluster.nodes.iter().all(|node| node.is_serving() && has_voters(node))
         })?;
 
@@ -71,22 +71,20 @@ impl Run {
             ("millrace.merge.ms", "0"),
         ];
         let topic = CreatableTopic {
-            configs: configs.map(config).to_vec(),
+            configs: requests::topic_configs(&configs),
             ..assigned_topic(TOPIC, (0..count).map(nodes_of))
         };
-        self.create_topic(0, topic)?;
+        self.ensure_topic(Target::Node(0), topic)?;
         self.create_on(OTHER_TOPIC, 0, REPLICAS)?;
 
         let records = self.cluster.rng.between(12 * MIB, 36 * MIB) / RECORD_BYTES as u64;
         for key in 0..records {
             let words = (0..RECORD_BYTES / 64).map(|_| self.cluster.rng.word().to_be_bytes());
             let value = words.collect::<Vec<_>>().as_flattened().repeat(8);
-            let mut builder = BatchBuilder::new(BatchSpec::default());
             let now_ms = self.cluster.nodes[0].world.now().wall.0;
-            builder.append(now_ms, Some(&key.to_be_bytes()), Some(&value), &[]);
+            let batch = requests::batch(now_ms, Some(&key.to_be_bytes()), Some(&value));
 
             let index = i32::try_from(key % count as u64).expect("there are few");
-            let batch = builder.build().expect("it is not compressed");
             self.write(Target::Leader(TOPIC, index), TOPIC, index, batch)?;
             self.pause(40)?;
         }
@@ -116,7 +114,7 @@ impl Run {
         self.cluster.nodes.iter_mut().for_each(Node::heal);
         self.turn_compression_on()?;
         self.produce_for(20)?;
-        self.until("all replicas are repaired and in sync", |cluster| {
+        self.await_cluster("all replicas are repaired and in sync", |cluster| {
             let corrupt = |node| gauge(node, |counters| &counters.segments_corrupt);
             is_in_sync(cluster) && cluster.nodes.iter().all(|node| corrupt(node) == 0)
         })
@@ -125,14 +123,13 @@ impl Run {
     /// Requests a change, which the brokers may refuse.
     fn configure(&mut self, setting: (&str, &str)) -> Checked {
         self.trace(format_args!("set {setting:?}"));
-        self.call_node(1, &compression::alter_request(TOPIC, &[setting]), 1).map(drop)
+        self.call_node(1, &requests::alter_topic(TOPIC, &[setting]), 1).map(drop)
     }
 
     fn turn_compression_on(&mut self) -> Checked {
         let request =
-            compression::alter_request(TOPIC, &[("cleanup.policy", "delete"), (CODEC, "zstd")]);
-        self.retry(Target::Node(1), &request, 1, |response| response.responses[0].error_code)
-            .map(drop)
+            requests::alter_topic(TOPIC, &[("cleanup.policy", "delete"), (CODEC, "zstd")]);
+        self.execute(Target::Node(1), &request, 1).map(drop)
     }
 
     fn add_ballast(&mut self, node: usize) {

@@ -7,7 +7,7 @@ use millrace_net::messages::incremental_alter_configs::{
 
 use super::load::{Load, TOPIC};
 use super::{Play, Trouble, require};
-use crate::cluster::service::requests::Target;
+use crate::cluster::script::{Script as _, Target};
 use crate::cluster::terms::Control;
 use crate::cluster::tier::Checked;
 use crate::cluster::{MS, SECOND};
@@ -137,9 +137,6 @@ impl Play {
         let resources = vec![resource(2, TOPIC, "replicas", "*"), resource(4, "", "rate", "1000")];
 
         let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
-        let response = self.run.retry(Target::Node(0), &request, 1, |response| {
-            response.responses.iter().map(|result| result.error_code).max().unwrap_or(0)
-        });
-        response.map(drop)
+        self.run.execute(Target::Node(0), &request, 1).map(drop)
     }
 }

@@ -4,22 +4,19 @@
 
 use millrace_io::ListenerId;
 use millrace_net::Request;
-use millrace_net::messages::alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 use millrace_net::messages::produce::ProduceRequest;
 
 use super::load::{Load, TOPIC};
 use super::{Play, Trouble, require};
 use crate::cluster::node::{id_of, leader_index};
 use crate::cluster::script::Script as _;
-use crate::cluster::service::requests::{batch, produce_request};
+use crate::cluster::service::client::{batch, produce_request};
 use crate::cluster::terms::Control;
 use crate::cluster::tier::Checked;
 use crate::cluster::{MS, SECOND};
 use crate::link::{Link, Socket};
 use crate::outcome::Outcome;
+use crate::requests;
 
 /// The time for one change of leader, during which the load continues.
 const CHANGE_NS: u64 = 3 * SECOND;
@@ -119,10 +116,7 @@ impl Play {
             let successors = [(leader + 1) % 3, (leader + 2) % 3, leader];
             if change == Change::Election {
                 self.reassign(&successors)?;
-                self.request_under_load(
-                    &ElectLeadersRequest { topic_partitions: None, ..Default::default() },
-                    2,
-                )?;
+                self.request_under_load(&requests::elect_preferred(), 2)?;
             } else {
                 self.reassign(&successors[..2])?;
             }
@@ -135,12 +129,7 @@ impl Play {
 
     fn reassign(&mut self, nodes: &[usize]) -> Checked {
         let replicas = Some(nodes.iter().map(|index| id_of(*index).0).collect());
-        let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
-        let topics = vec![ReassignableTopic { name: TOPIC.to_owned(), partitions }];
-        self.request_under_load(
-            &AlterPartitionReassignmentsRequest { topics, ..Default::default() },
-            0,
-        )
+        self.request_under_load(&requests::reassign(TOPIC, replicas), 0)
     }
 
     /// Sends a request to the first node, and requires a response within [`CHANGE_NS`].
@@ -188,11 +177,7 @@ impl Play {
         self.run.cluster.network.partition(leader, successor, until);
         self.run.cluster.network.partition(successor, leader, until);
         self.write_for(SECOND)?;
-        let request = ElectLeadersRequest {
-            topic_partitions: None,
-            timeout_ms: 60_000,
-            ..Default::default()
-        };
+        let request = requests::elect_preferred();
         let mut link = Link::to(&mut self.run.cluster.nodes[controller].world, ListenerId(0));
         link.send(&mut self.run.cluster.nodes[controller].world, &request, 2);
         self.run.cluster.load_sockets.insert(Socket { node: controller, client: link.client() });

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use millrace_engine::{BatchIter, RecordIter};
 use millrace_io::ListenerId;
 use millrace_net::ErrorCode;
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::produce::ProduceRequest;
 
 use crate::cluster::node::leader_index;
-use crate::cluster::service::requests::batch;
+use crate::cluster::service::client::{batch, produce_request};
 use crate::cluster::tier::Checked;
 use crate::cluster::{Cluster, MS};
 use crate::link::{Link, Socket};
@@ -79,17 +79,11 @@ impl Writer {
         let (_, link) =
             self.connection.get_or_insert_with(|| (node, Link::to(world, ListenerId(0))));
 
-        let records = Some(batch(self.offsets.len() as u64, &vec![0; self.value_bytes]));
-        let partition_data = vec![PartitionProduceData { index: self.partition, records }];
-        let topic =
-            TopicProduceData { name: self.topic.to_owned(), partition_data, ..Default::default() };
+        let records = batch(self.offsets.len() as u64, &vec![0; self.value_bytes]);
         let request = ProduceRequest {
-            transactional_id: None,
             acks: self.acks,
-            timeout_ms: 30_000,
-            topic_data: vec![topic],
+            ..produce_request(self.topic, self.partition, records)
         };
-
         link.send(world, &request, 9);
         cluster.load_sockets.insert(Socket { node, client: link.client() });
         self.is_in_flight = true;

@@ -23,7 +23,7 @@ use super::controller::SESSION_MS;
 use super::node::Node;
 use super::script::Script;
 use super::terms::{Control, Scenario};
-use super::{Cluster, HEALING_NS, MS, Parameters, SECOND};
+use super::{Cluster, MS, Parameters, SECOND};
 use crate::moves;
 use crate::outcome::Outcome;
 
@@ -168,7 +168,7 @@ impl Run {
 
         if self.cluster.terms.has_moves {
             let directory = moves::LOG_DIRS[self.rng().index(2)];
-            self.call(node, &moves::request(directory, [(TIERED, 0), (COMPACTED, 0)]), 2)?;
+            self.call_node(node, &moves::request(directory, [(TIERED, 0), (COMPACTED, 0)]), 2)?;
         }
 
         match self.rng().below(24) {
@@ -250,28 +250,9 @@ impl Run {
         self.cluster.nodes.iter_mut().for_each(Node::heal);
     }
 
-    /// Repeats `attempt` until it returns a value. It is a violation if it never does.
-    fn until<T>(
-        &mut self,
-        goal: &str,
-        mut attempt: impl FnMut(&mut Self) -> Checked<Option<T>>,
-    ) -> Checked<T> {
-        let end = self.cluster.now + HEALING_NS;
-        while self.cluster.now < end {
-            if let Some(value) = attempt(self)? {
-                return Ok(value);
-            }
-            self.pass(100)?;
-        }
-        Err(format!(
-            "it never happens that {goal}: {}",
-            super::controller::describe(self.cluster.image())
-        ))
-    }
-
     /// Waits until `condition` holds.
     pub fn wait(&mut self, goal: &str, condition: impl Fn(&Self) -> bool) -> Checked {
-        self.until(goal, |run| Ok(condition(run).then_some(())))
+        Script::wait(self, goal, condition)
     }
 
     /// Returns the open logs of the tiered topic.

@@ -3,13 +3,13 @@
 
 use millrace_engine::BatchIter;
 use millrace_net::ErrorCode;
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::cluster::tier::{
     COMPACTED, Checked, READ_COMMITTED, READ_UNCOMMITTED, Run, TIERED, play,
 };
 use millrace_sim::consumer::{
     EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP,
 };
+use millrace_sim::requests;
 use millrace_tier::format::{LOG, Manifest, ObjectId};
 
 /// The time at which the simulation begins.
@@ -442,11 +442,10 @@ fn settings_that_would_lose_data_are_rejected() -> Checked {
 #[test]
 fn a_deletion_that_timed_out_is_not_applied_when_the_controller_returns() -> Checked {
     let mut run = filled(3)?;
-    let request =
-        DeleteTopicsRequest { topic_names: vec![TIERED.to_owned()], ..Default::default() };
+    let request = requests::delete_topic(TIERED, 0);
 
     // Machine 0 is the only controller, so machine 1 cannot forward the request.
-    assert_eq!(run.without(0, |run| run.call(1, &request, 5))?, None);
+    assert_eq!(run.without(0, |run| run.call_node(1, &request, 5))?, None);
     run.pass(20_000)?;
     run.read_all()
 }

@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use millrace_engine::{BatchBuilder, BatchSpec, Offset};
+use millrace_engine::Offset;
 use millrace_io::StoreErrorKind::{ConditionFailed, Rejected, Unavailable};
 use millrace_io::{Condition, StoreAction};
 use millrace_net::ErrorCode;
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::produce::ProduceRequest;
 use millrace_sim::cluster::tier::{COMPACTED, Checked, PerTopic, Run, TIERED};
 use millrace_sim::consumer::{EARLIEST_LOCAL, LATEST};
+use millrace_sim::requests;
 use millrace_tier::format::{Entry, LOG, Manifest};
 
 use crate::tier::{NOW_MS, error_at, filled, manifest, set_store_down, started};
@@ -80,12 +80,8 @@ fn a_slow_purge_uses_bulk_deletion_and_delays_no_backup() -> Checked {
     run.store.lock().faults.latency_ms_max = 40;
     let before = run.store.lock().requests;
 
-    let request = DeleteTopicsRequest {
-        topic_names: vec![TIERED.to_owned()],
-        timeout_ms: 1_000,
-        ..Default::default()
-    };
-    run.call(0, &request, 5)?;
+    let request = requests::delete_topic(TIERED, 1_000);
+    run.call_node(0, &request, 5)?;
     run.pass(1_500)?;
 
     let newest_backup = |run: &Run| {
@@ -379,15 +375,11 @@ fn an_unclean_leader_waits_until_the_store_returns() -> Checked {
 #[test]
 fn an_unclean_leader_drops_its_uncommitted_tail_instead_of_the_tier() -> Checked {
     let mut run = with_two_replicas()?;
-    let mut batch = BatchBuilder::new(BatchSpec::default());
-    batch.append(NOW_MS, None, Some(b"unreplicated"), &[]);
-    let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
-    let topic_data =
-        vec![TopicProduceData { name: TIERED.to_owned(), partition_data, ..Default::default() }];
-    let request = ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 1_000, topic_data };
+    let batch = requests::batch(NOW_MS, None, Some(b"unreplicated"));
+    let request = ProduceRequest { acks: 1, ..requests::produce(TIERED, 0, batch, 1_000) };
 
     run.partition(2, 1, 3_000);
-    run.call(2, &request, 9)?;
+    run.call_node(2, &request, 9)?;
     assert!(run.logs().any(|log| log.log_end_offset().0 > run.end()));
     elect_stale_replica(&mut run, |_| {})
 }

@@ -1,13 +1,6 @@
 //! The operator's steps around a restore, and a group whose offset it brings back.
 
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use millrace_net::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use millrace_net::ErrorCode;
 use millrace_replication::ResourceType;
 use millrace_replication::controller::tier::SUPERSEDED;
 use millrace_tier::restore::{self, Mode, Options, Outcome, Plan};
@@ -15,6 +8,8 @@ use millrace_tier::restore::{self, Mode, Options, Outcome, Plan};
 use super::{Checked, Run, TIERED};
 use crate::cluster::node::Node;
 use crate::cluster::rules::Rules;
+use crate::cluster::script::{Script as _, Target};
+use crate::requests;
 use crate::setup::LOG_DIR;
 
 /// The paths and the contents of a disk's files.
@@ -102,41 +97,21 @@ impl Run {
 
     /// Sets a dynamic setting of the broker with this id, or of all if it is empty.
     pub fn configure_broker(&mut self, id: &str, name: &str, value: &str) -> Checked {
-        let value = Some(value.to_owned());
-        let configs = vec![AlterableConfig { name: name.to_owned(), config_operation: 0, value }];
-        let resource = AlterConfigsResource {
-            resource_type: ResourceType::Broker.id(),
-            resource_name: id.into(),
-            configs,
-        };
-        let request =
-            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        self.retry(TIERED, &request, 1, |response| {
-            (response.responses[0].error_code == 0).then_some(())
-        })
+        let request = requests::alter_configs(ResourceType::Broker, id, &[(name, value)]);
+        self.execute(Target::Leader(TIERED, 0), &request, 1).map(drop)
     }
 
     /// Commits an offset of the tiered topic, and waits until the store has the commit.
     pub fn commit_and_upload(&mut self, committed_offset: i64) -> Checked {
-        let find = FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() };
-        let id = self.retry(TIERED, &find, 3, |response| usize::try_from(response.node_id).ok())?;
-        let coordinator = id - 1;
+        let find = requests::find_coordinator(requests::GROUP_KEY, GROUP);
+        let found = self.retry(Target::Leader(TIERED, 0), &find, 3, |response| {
+            if response.node_id < 0 { ErrorCode::CoordinatorNotAvailable.code() } else { 0 }
+        })?;
+        let coordinator = usize::try_from(found.node_id).expect("it is not negative") - 1;
         let before = self.uploaded_commits()?;
 
-        let partitions =
-            vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];
-        let topic =
-            OffsetCommitRequestTopic { name: TIERED.into(), partitions, ..Default::default() };
-        let request = OffsetCommitRequest {
-            group_id: GROUP.into(),
-            topics: vec![topic],
-            ..Default::default()
-        };
-        self.until("the offset is committed", |run| {
-            let response = run.call(coordinator, &request, 8)?;
-            Ok(response.filter(|response| response.topics[0].partitions[0].error_code == 0))
-        })?;
-
+        let request = requests::commit_offset(GROUP, TIERED, 0, committed_offset);
+        self.execute(Target::Node(coordinator), &request, 8)?;
         self.until("the commit is uploaded", |run| {
             Ok((run.uploaded_commits()? > before).then_some(()))
         })
@@ -144,15 +119,8 @@ impl Run {
 
     /// Returns the offset of the tiered topic at which a single node lets the group continue.
     pub fn committed_offset(&mut self) -> Checked<i64> {
-        let topic = OffsetFetchRequestTopic { name: TIERED.into(), partition_indexes: vec![0] };
-        let request = OffsetFetchRequest {
-            group_id: GROUP.into(),
-            topics: Some(vec![topic]),
-            ..Default::default()
-        };
-        let response = self.retry(TIERED, &request, 7, |response| {
-            (response.error_code == 0).then_some(response)
-        })?;
+        let request = requests::fetch_offset(GROUP, TIERED, 0);
+        let response = self.execute(Target::Leader(TIERED, 0), &request, 7)?;
         Ok(response.topics[0].partitions[0].committed_offset)
     }
 

@@ -2,7 +2,8 @@
 //! fail, but the nodes must keep serving, also after a restart.
 
 use millrace_engine::crc::crc32c;
-use millrace_net::messages::{fetch, list_offsets, produce};
+use millrace_net::messages::fetch::FetchRequest;
+use millrace_net::messages::produce::ProduceRequest;
 use millrace_world::Rng;
 
 use super::{Checked, EARLY_MS, Run, TIERED};
@@ -11,6 +12,7 @@ use crate::cluster::boundaries::values::{overwrite_integer, pick};
 use crate::cluster::script::Script as _;
 use crate::consumer::{EARLIEST, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP};
 use crate::outcome::Outcome;
+use crate::requests;
 
 /// The size of an object's magic number, its version and the length of its key.
 const HEADER_BYTES: usize = 14;
@@ -79,21 +81,11 @@ impl Run {
     fn use_tier(&mut self) -> Checked {
         let leader = self.leader(TIERED);
         let fetch_offset = self.cluster.rng.below(self.model.end().unsigned_abs()).cast_signed();
-        let name = TIERED.to_owned();
-
-        let partition =
-            fetch::FetchPartition { fetch_offset, partition_max_bytes: 999, ..Default::default() };
-        let topic = fetch::FetchTopic {
-            topic: name.clone(),
-            partitions: vec![partition],
-            ..Default::default()
-        };
-        let request = fetch::FetchRequest {
-            topics: vec![topic],
+        let request = FetchRequest {
             isolation_level: pick(self.rng(), &[0, 1]),
             min_bytes: 1,
             max_wait_ms: 200,
-            ..Default::default()
+            ..requests::fetch(TIERED, 0, fetch_offset, 999)
         };
         self.cluster.call_node(leader, &request, 11)?;
 
@@ -107,20 +99,10 @@ impl Run {
                 EARLY_MS + fetch_offset,
             ],
         );
-        let partitions =
-            vec![list_offsets::ListOffsetsPartition { timestamp, ..Default::default() }];
-        let topics = vec![list_offsets::ListOffsetsTopic { name: name.clone(), partitions }];
-        let request =
-            list_offsets::ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-        self.cluster.call_node(leader, &request, 11)?;
+        self.cluster.call_node(leader, &requests::list_offsets(TIERED, 0, timestamp), 11)?;
 
-        let mut builder = millrace_engine::BatchBuilder::new(millrace_engine::BatchSpec::default());
-        builder.append(EARLY_MS, None, Some(&[0; 200]), &[]);
-        let partition_data =
-            vec![produce::PartitionProduceData { index: 0, records: builder.build().ok() }];
-        let topic_data =
-            vec![produce::TopicProduceData { name, partition_data, ..Default::default() }];
-        let request = produce::ProduceRequest { acks: 1, topic_data, ..Default::default() };
+        let batch = requests::batch(EARLY_MS, None, Some(&[0; 200]));
+        let request = ProduceRequest { acks: 1, ..requests::produce(TIERED, 0, batch, 0) };
         self.cluster.call_node(leader, &request, 9)?;
         self.cluster.run(150 * MS)
     }

@@ -5,82 +5,43 @@ use millrace_engine::batch::MAGIC_AT;
 use millrace_engine::{
     BatchBuilder, BatchFlags, BatchIter, BatchSpec, ProducerId, ProducerStamp, RecordIter,
 };
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
+use millrace_net::messages::create_topics::CreatableTopic;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use millrace_net::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use millrace_net::messages::write_txn_markers::{
-    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
-};
+use millrace_net::messages::produce::ProduceRequest;
 use millrace_net::{ErrorCode, Request};
-use millrace_replication::ResourceType;
 
 use super::model::{EARLY_MS, KeyedRecord, is_aborted};
 use super::{COMPACTED, Checked, READ_UNCOMMITTED, Run, TIERED};
-use crate::cluster::node::leader_index;
-use crate::cluster::script::Script as _;
+use crate::cluster::script::{Script, Target, unless};
 use crate::cluster::topics::assigned_topic;
 use crate::consumer::{EARLIEST, LATEST, MAX_TIMESTAMP};
-
-/// The key type of FindCoordinator for a transaction coordinator.
-const TRANSACTION_KEY: i8 = 1;
+use crate::requests;
 
 /// The ids of the transactional producers. Producer 0 is only idempotent.
 pub(super) const TRANSACTIONAL: [i64; 2] = [1, 2];
 
 impl Run {
     /// Sends a request on a new connection. Returns `None` if the node dies first.
-    pub fn call<R: Request>(
+    pub fn call_node<R: Request>(
         &mut self,
         node: usize,
         request: &R,
         version: i16,
     ) -> Checked<Option<R::Response>> {
-        self.call_node(node, request, version)
+        Script::call_node(self, node, request, version)
     }
 
     /// Returns the machine that leads a topic, or else the first.
     pub fn leader(&self, topic: &str) -> usize {
-        leader_index(self.cluster.image(), topic, 0).unwrap_or(0)
-    }
-
-    /// Sends a request to a topic's leader until `accept` returns a value for the response.
-    pub(super) fn retry<R: Request<Response: Clone + std::fmt::Debug>, T>(
-        &mut self,
-        topic: &str,
-        request: &R,
-        version: i16,
-        accept: impl Fn(R::Response) -> Option<T>,
-    ) -> Checked<T> {
-        let mut last = None;
-        let result = self.until(&format!("{:?} succeeds", R::KEY), |run| {
-            last = run.call(run.leader(topic), request, version)?;
-            Ok(last.clone().and_then(&accept))
-        });
-        result.map_err(|violation| format!("{violation}; the last response is {last:?}"))
+        Target::Leader(topic, 0).node(&self.cluster)
     }
 
     /// Starts the cluster, and creates both topics on its last `replicas` nodes.
     pub fn begin(&mut self, replicas: usize) -> Checked {
         self.wait_for_replicas()?;
         // This creates the coordinators' topic, without which transactional writes are rejected.
-        let find = FindCoordinatorRequest {
-            key: "sim".to_owned(),
-            key_type: TRANSACTION_KEY,
-            ..Default::default()
-        };
-        self.retry(TIERED, &find, 3, |response| (response.error_code == 0).then_some(()))?;
+        let find = requests::find_coordinator(requests::TRANSACTION_KEY, "sim");
+        self.execute(Target::Leader(TIERED, 0), &find, 3)?;
         self.create_topics(replicas)
     }
 
@@ -100,20 +61,11 @@ impl Run {
                 ("min.insync.replicas", min_isr),
                 ("file.delete.delay.ms", "0"),
             ];
-            let configs = own.iter().chain(&shared).map(|&(name, value)| CreatableTopicConfig {
-                name: name.to_owned(),
-                value: Some(value.to_owned()),
-            });
             let topic = CreatableTopic {
-                configs: configs.collect(),
+                configs: requests::topic_configs(&[&own[..], &shared].concat()),
                 ..assigned_topic(name, [nodes.clone()])
             };
-
-            let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-            let exists = [0, ErrorCode::TopicAlreadyExists.code()];
-            self.retry(name, &request, 5, |response| {
-                exists.contains(&response.topics[0].error_code).then_some(())
-            })?;
+            self.ensure_topic(Target::Leader(name, 0), topic)?;
         }
 
         self.wait_for_replicas()
@@ -130,34 +82,18 @@ impl Run {
         topic: &str,
         settings: &[(&str, &str)],
     ) -> Checked<Option<String>> {
-        let configs = settings.iter().map(|&(name, value)| AlterableConfig {
-            name: name.to_owned(),
-            config_operation: 0,
-            value: Some(value.to_owned()),
-        });
-        let resource = AlterConfigsResource {
-            resource_type: ResourceType::Topic.id(),
-            resource_name: topic.to_owned(),
-            configs: configs.collect(),
-        };
-        let request =
-            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-
         if let Some((_, bytes)) = settings.iter().find(|(name, _)| *name == "retention.bytes") {
             self.model.retention_bytes = bytes.parse().ok();
             self.model.apply_retention();
         }
 
-        self.retry(TIERED, &request, 1, |mut response| {
-            let result = response.responses.remove(0);
-            match ErrorCode::from_code(result.error_code) {
-                Some(ErrorCode::None) => Some(None),
-                Some(ErrorCode::InvalidConfig | ErrorCode::PolicyViolation) => {
-                    Some(result.error_message)
-                }
-                _ => None,
-            }
-        })
+        let request = requests::alter_topic(topic, settings);
+        let mut response = self.retry(Target::Leader(TIERED, 0), &request, 1, |response| {
+            let code = unless(ErrorCode::InvalidConfig, response.responses[0].error_code);
+            unless(ErrorCode::PolicyViolation, code)
+        })?;
+        let result = response.responses.remove(0);
+        Ok(if result.error_code == 0 { None } else { result.error_message })
     }
 
     /// Allows the tiered topic to lose the records below `offset`.
@@ -230,20 +166,12 @@ impl Run {
 
     /// Writes a batch, and returns its base offset.
     fn append(&mut self, topic: &str, batch: &Bytes, is_transactional: bool) -> Checked<i64> {
-        let partition_data = vec![PartitionProduceData { index: 0, records: Some(batch.clone()) }];
-        let topic_data =
-            vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
         let request = ProduceRequest {
             transactional_id: is_transactional.then(|| "sim".to_owned()),
-            acks: -1,
-            timeout_ms: 2_000,
-            topic_data,
+            ..requests::produce(topic, 0, batch.clone(), 2_000)
         };
-
-        self.retry(topic, &request, 9, |response| {
-            let result = &response.responses[0].partition_responses[0];
-            (result.error_code == 0).then_some(result.base_offset)
-        })
+        let response = self.execute(Target::Leader(topic, 0), &request, 9)?;
+        Ok(response.responses[0].partition_responses[0].base_offset)
     }
 
     /// Ends all open transactions.
@@ -254,19 +182,8 @@ impl Run {
     /// Writes the marker as a coordinator would.
     fn end_transaction(&mut self, producer_id: i64) -> Checked {
         let Some(first) = self.model.open_transaction(producer_id) else { return Ok(()) };
-        let topics =
-            vec![WritableTxnMarkerTopic { name: TIERED.to_owned(), partition_indexes: vec![0] }];
-        let marker = WritableTxnMarker {
-            producer_id,
-            transaction_result: !is_aborted(first),
-            topics,
-            ..Default::default()
-        };
-
-        let request = WriteTxnMarkersRequest { markers: vec![marker] };
-        self.retry(TIERED, &request, 1, |response| {
-            (response.markers[0].topics[0].partitions[0].error_code == 0).then_some(())
-        })?;
+        let request = requests::write_marker(TIERED, 0, producer_id, !is_aborted(first));
+        self.execute(Target::Leader(TIERED, 0), &request, 1)?;
         self.catch_up()
     }
 
@@ -321,7 +238,7 @@ impl Run {
             ..Default::default()
         };
 
-        let Some(response) = self.call(node, &request, 12)? else { return Ok(Vec::new()) };
+        let Some(response) = self.call_node(node, &request, 12)? else { return Ok(Vec::new()) };
         Ok(response.responses.into_iter().flat_map(|topic| topic.partitions).collect())
     }
 
@@ -399,17 +316,8 @@ impl Run {
 
     /// Returns the offset for a timestamp, or for one of the special values.
     pub fn list_offset(&mut self, topic: &str, timestamp: i64) -> Checked<i64> {
-        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
-        let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
-        self.retry(
-            topic,
-            &ListOffsetsRequest { replica_id: -1, topics, ..Default::default() },
-            11,
-            |response| {
-                let partition = &response.topics[0].partitions[0];
-                (partition.error_code == 0).then_some(partition.offset)
-            },
-        )
+        let request = requests::list_offsets(topic, 0, timestamp);
+        Ok(self.execute(Target::Leader(topic, 0), &request, 11)?.topics[0].partitions[0].offset)
     }
 
     /// Checks a search by time. A record that may be deleted may also be skipped.
@@ -437,10 +345,7 @@ impl Run {
     pub fn delete_records(&mut self, offset: i64) -> Checked {
         self.allow_deletion(offset);
 
-        let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
-        let topics = vec![DeleteRecordsTopic { name: TIERED.to_owned(), partitions }];
-        self.retry(TIERED, &DeleteRecordsRequest { topics, timeout_ms: 1_000 }, 1, |response| {
-            (response.topics[0].partitions[0].error_code == 0).then_some(())
-        })
+        let request = requests::delete_records(TIERED, 0, offset, 1_000);
+        self.execute(Target::Leader(TIERED, 0), &request, 1).map(drop)
     }
 }

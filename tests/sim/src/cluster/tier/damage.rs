@@ -12,6 +12,7 @@ use millrace_tier::{manifest, repair};
 
 use super::model::latest_values;
 use super::{COMPACTED, Checked, PerTopic, READ_COMMITTED, Run, TIERED};
+use crate::cluster::script::Script as _;
 use crate::consumer::{EARLIEST, LATEST};
 
 impl Run {

@@ -1,7 +1,6 @@
 //! Events that lose records on purpose, and the limits of what each may lose.
 
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
-use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 use millrace_replication::controller::tier::Deletion;
 use millrace_tier::restore::{self, Options};
 
@@ -10,7 +9,9 @@ use super::model::latest_values;
 use super::{COMPACTED, Checked, PerTopic, Run, TIERED};
 use crate::cluster::SECOND;
 use crate::cluster::rules::Rules;
+use crate::cluster::script::{Script as _, Target};
 use crate::consumer::LATEST;
+use crate::requests;
 use crate::setup::LOG_DIR;
 
 impl Run {
@@ -110,14 +111,8 @@ impl Run {
         let least = self.uploaded();
         self.store.lock().faults.unavailable = if is_store_down { 1_000 } else { 0 };
 
-        const UNCLEAN: i8 = 1;
-        let request = ElectLeadersRequest {
-            election_type: UNCLEAN,
-            topic_partitions: None,
-            timeout_ms: 1_000,
-        };
         self.until("the lagging replica is elected", |run| {
-            run.call(0, &request, 2)?;
+            run.call_node(0, &requests::elect_uncleanly(), 2)?;
             Ok((run.leader(TIERED) == 1 && run.leader(COMPACTED) == 1).then_some(()))
         })?;
 
@@ -201,7 +196,7 @@ impl Run {
             timeout_ms: 1_000,
             ..Default::default()
         };
-        self.retry(TIERED, &request, 5, Some)?;
+        self.retry(Target::Leader(TIERED, 0), &request, 5, |_| 0)?;
         self.kill(0)?;
 
         self.wait("the store has nothing of the deleted topics", |run| {

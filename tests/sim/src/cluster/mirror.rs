@@ -14,11 +14,13 @@ use std::fmt;
 use bytes::Bytes;
 use millrace_mirror::protocol::{Action, Stage};
 use millrace_mirror::{Mirror, Settings, SourceSecurity, State};
+use millrace_net::Request;
 use millrace_replication::Image;
 use millrace_world::Rng;
 
 use super::node::Node;
-use super::script::Script;
+use super::node::leader_index;
+use super::script::{Script, Target};
 use super::terms::{Control, Scenario};
 use super::tier::Checked;
 use super::{Cluster, HEALING_NS, MS, Parameters, SECOND};
@@ -93,6 +95,37 @@ impl Script for Run {
 
     fn pause(&mut self, ms: u64) -> Checked {
         self.pass(ms)
+    }
+
+    /// Only the pauses count, and not the time that the attempts take.
+    fn may_retry(_: u64, attempts: u64) -> bool {
+        attempts < HEALING_NS / (100 * MS)
+    }
+
+    fn describe(&mut self) -> String {
+        format!("{:?}", self.try_request(Action::Describe))
+    }
+
+    fn call<R: Request>(
+        &mut self,
+        target: Target<'_>,
+        request: &R,
+        version: i16,
+    ) -> Checked<Option<R::Response>> {
+        let mut node = target.node(&self.cluster);
+        if let Target::SourceLeader(topic, index) = target {
+            node = leader_index(&self.source_image, topic, index).unwrap_or(node);
+        }
+        self.call_node(node, request, version)
+    }
+}
+
+impl Side {
+    const fn leader(self, TopicPartition { topic, index }: TopicPartition) -> Target<'static> {
+        match self {
+            Self::Source => Target::SourceLeader(topic, index),
+            Self::Destination => Target::Leader(topic, index),
+        }
     }
 }
 
@@ -341,24 +374,5 @@ impl Run {
             self.source_image = image.clone();
         }
         Ok(())
-    }
-
-    /// Repeats `attempt` until it returns a value. If it never does, the violation has the status.
-    fn until<T>(
-        &mut self,
-        goal: &str,
-        mut attempt: impl FnMut(&mut Self) -> Checked<Option<T>>,
-    ) -> Checked<T> {
-        for _ in 0..HEALING_NS / (100 * MS) {
-            match attempt(self)? {
-                Some(value) => return Ok(value),
-                None => self.pass(100)?,
-            }
-        }
-        Err(format!("it never happens that {goal}: {:?}", self.try_request(Action::Describe)))
-    }
-
-    fn wait(&mut self, goal: &str, condition: impl Fn(&Self) -> bool) -> Checked {
-        self.until(goal, |run| Ok(condition(run).then_some(())))
     }
 }

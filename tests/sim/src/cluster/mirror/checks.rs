@@ -16,6 +16,7 @@ use millrace_mirror::protocol::Action;
 
 use super::client::first_batch;
 use super::{Checked, KEYED, Model, Run, Side, TopicPartition};
+use crate::cluster::script::Script as _;
 use crate::consumer::EARLIEST;
 
 fn require(holds: bool, partition: TopicPartition, violation: std::fmt::Arguments<'_>) -> Checked {

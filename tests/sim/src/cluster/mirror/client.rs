@@ -6,25 +6,20 @@ use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchFlags, BatchIter, BatchSpec, ProducerId, ProducerStamp};
 use millrace_groups::partition_of;
 use millrace_mirror::protocol::{self, Action, Response, Status};
-use millrace_net::messages::{
-    alter_partition_reassignments as reassign, create_partitions, create_topics, delete_records,
-    elect_leaders, fetch, find_coordinator, incremental_alter_configs as configs, init_producer_id,
-    list_offsets, offset_commit, offset_fetch, produce, write_txn_markers as markers,
-};
-use millrace_net::{ErrorCode, Request};
-use millrace_replication::ResourceType;
+use millrace_net::ErrorCode;
+use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use millrace_net::messages::init_producer_id::InitProducerIdRequest;
+use millrace_net::messages::produce::ProduceRequest;
 use millrace_world::Rng;
 
 use super::{Checked, EVENTS, IDEMPOTENT_PRODUCER, KEYED, Model, Run, Side, TopicPartition};
-use crate::cluster::node::{id_of, leader_index};
-use crate::cluster::script::Script as _;
+use crate::cluster::node::id_of;
+use crate::cluster::script::{Script as _, unless};
 use crate::cluster::tier::EARLY_MS;
 use crate::consumer::LATEST;
+use crate::requests;
 
 const GROUP: &str = "readers";
-/// The key types of FindCoordinator.
-const GROUP_KEY: i8 = 0;
-const TRANSACTION_KEY: i8 = 1;
 
 /// Returns the group's partition of the offsets topic, which has two partitions in these runs.
 fn coordinator() -> TopicPartition {
@@ -51,66 +46,15 @@ pub(super) fn first_batch(rng: &mut Rng, producer: i64) -> Bytes {
     batch(rng, producer, base_sequence, is_transactional, 1)
 }
 
-fn produce_request(partition: TopicPartition, batch: &Bytes) -> produce::ProduceRequest {
-    let TopicPartition { topic, index } = partition;
-    let partition_data =
-        vec![produce::PartitionProduceData { index, records: Some(batch.clone()) }];
-    let topic =
-        produce::TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() };
-
+fn produce_request(partition: TopicPartition, batch: &Bytes) -> ProduceRequest {
     let is_transactional = BatchIter::new(batch).any(|view| view.header.is_transactional());
-    let transactional_id = is_transactional.then(|| "sim".to_owned());
-    produce::ProduceRequest {
-        transactional_id,
-        acks: -1,
-        timeout_ms: 2_000,
-        topic_data: vec![topic],
+    ProduceRequest {
+        transactional_id: is_transactional.then(|| "sim".to_owned()),
+        ..requests::produce(partition.topic, partition.index, batch.clone(), 2_000)
     }
 }
 
 impl Run {
-    /// Sends a request to a partition's leader, or else to the first node of its cluster.
-    fn call<R: Request>(
-        &mut self,
-        side: Side,
-        partition: TopicPartition,
-        request: &R,
-        version: i16,
-    ) -> Checked<Option<R::Response>> {
-        let (image, first) = match side {
-            Side::Source => (&self.source_image, self.source_nodes().start),
-            Side::Destination => (self.cluster.image(), 0),
-        };
-        let leader = leader_index(image, partition.topic, partition.index);
-        self.call_node(leader.unwrap_or(first), request, version)
-    }
-
-    /// Repeats a request until `code_of` finds no error in the response.
-    fn retry<R: Request>(
-        &mut self,
-        side: Side,
-        partition: TopicPartition,
-        request: &R,
-        version: i16,
-        code_of: impl Fn(&R::Response) -> i16,
-    ) -> Checked<R::Response> {
-        // An earlier attempt may have had the effect.
-        let successes =
-            [ErrorCode::None, ErrorCode::TopicAlreadyExists, ErrorCode::InvalidPartitions]
-                .map(ErrorCode::code);
-
-        let mut last_code = 0;
-        let result =
-            self.until(&format!("{:?} succeeds at ({side:?}, {partition:?})", R::KEY), |run| {
-                let Some(response) = run.call(side, partition, request, version)? else {
-                    return Ok(None);
-                };
-                last_code = code_of(&response);
-                Ok(successes.contains(&last_code).then_some(response))
-            });
-        result.map_err(|violation| format!("{violation}; the last error is {last_code}"))
-    }
-
     fn model(&mut self, partition: TopicPartition) -> &mut Model {
         self.models.entry(partition).or_default()
     }
@@ -124,18 +68,13 @@ impl Run {
 
         self.settings.replication_factor = i16::try_from(self.cluster.terms.nodes).ok();
         // These lookups create the offsets topic and the transaction state topic.
-        self.find_coordinator(Side::Source, GROUP_KEY)?;
-        self.find_coordinator(Side::Source, TRANSACTION_KEY)?;
+        self.find_coordinator(Side::Source, requests::GROUP_KEY)?;
+        self.find_coordinator(Side::Source, requests::TRANSACTION_KEY)?;
         self.create_topic(EVENTS)
     }
 
     fn find_coordinator(&mut self, side: Side, key_type: i8) -> Checked {
-        let request = find_coordinator::FindCoordinatorRequest {
-            key: GROUP.to_owned(),
-            key_type,
-            ..Default::default()
-        };
-        self.retry(side, EVENTS, &request, 3, |response| response.error_code).map(drop)
+        self.execute(side.leader(EVENTS), &requests::find_coordinator(key_type, GROUP), 3).map(drop)
     }
 
     pub(super) fn create_topic(&mut self, partition: TopicPartition) -> Checked {
@@ -145,54 +84,29 @@ impl Run {
             ("internal.segment.bytes", "700"),
             ("min.insync.replicas", "2"),
         ];
-        let configs = settings.map(|(name, value)| create_topics::CreatableTopicConfig {
-            name: name.to_owned(),
-            value: Some(value.to_owned()),
-        });
-        let topic = create_topics::CreatableTopic {
-            name: partition.topic.to_owned(),
-            num_partitions: 1,
-            replication_factor: i16::try_from(self.source_nodes().len()).expect("there are few"),
-            assignments: Vec::new(),
-            configs: configs.to_vec(),
-        };
+        let replicas = i16::try_from(self.source_nodes().len()).expect("there are few");
+        let topic = requests::topic(partition.topic, 1, replicas, &settings);
 
-        let request =
-            create_topics::CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-        self.retry(Side::Source, partition, &request, 5, |response| response.topics[0].error_code)?;
+        self.ensure_topic(Side::Source.leader(partition), topic)?;
         // The first write adds the partition to the model.
         self.produce(partition, IDEMPOTENT_PRODUCER)
     }
 
     pub(super) fn add_partition(&mut self) -> Checked {
-        let topic = create_partitions::CreatePartitionsTopic {
-            name: EVENTS.topic.to_owned(),
-            count: 2,
-            assignments: None,
-        };
-        let request = create_partitions::CreatePartitionsRequest {
-            topics: vec![topic],
-            ..Default::default()
-        };
+        let topic =
+            CreatePartitionsTopic { name: EVENTS.topic.to_owned(), count: 2, assignments: None };
+        let request = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
 
-        self.retry(Side::Source, EVENTS, &request, 2, |response| response.results[0].error_code)?;
+        self.retry(Side::Source.leader(EVENTS), &request, 2, |response| {
+            unless(ErrorCode::InvalidPartitions, response.results[0].error_code)
+        })?;
         self.produce(TopicPartition { index: 1, ..EVENTS }, IDEMPOTENT_PRODUCER)
     }
 
     pub(super) fn set_segment_bytes(&mut self, side: Side, bytes: u32) -> Checked {
-        let size = configs::AlterableConfig {
-            name: "internal.segment.bytes".to_owned(),
-            config_operation: 0,
-            value: Some(bytes.to_string()),
-        };
-        let resources = vec![configs::AlterConfigsResource {
-            resource_type: ResourceType::Topic.id(),
-            resource_name: EVENTS.topic.to_owned(),
-            configs: vec![size],
-        }];
-
-        let request = configs::IncrementalAlterConfigsRequest { resources, validate_only: false };
-        self.retry(side, EVENTS, &request, 1, |response| response.responses[0].error_code).map(drop)
+        let request =
+            requests::alter_topic(EVENTS.topic, &[("internal.segment.bytes", &bytes.to_string())]);
+        self.execute(side.leader(EVENTS), &request, 1).map(drop)
     }
 
     /// Moves the source's leader back and forth, so that its epoch may pass the destination's.
@@ -200,31 +114,16 @@ impl Run {
         let mut replicas: Vec<i32> = self.source_nodes().map(|node| id_of(node).0).collect();
         for _ in 0..self.rng().below(25) {
             replicas.reverse();
-            let partitions = vec![reassign::ReassignablePartition {
-                partition_index: 0,
-                replicas: Some(replicas.clone()),
-            }];
-            let topics =
-                vec![reassign::ReassignableTopic { name: EVENTS.topic.to_owned(), partitions }];
-            let request =
-                reassign::AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+            let request = requests::reassign(EVENTS.topic, Some(replicas.clone()));
             self.call_node(self.source_nodes().start, &request, 0)?;
-
-            let request =
-                elect_leaders::ElectLeadersRequest { topic_partitions: None, ..Default::default() };
-            self.call_node(self.source_nodes().start, &request, 2)?;
+            self.call_node(self.source_nodes().start, &requests::elect_preferred(), 2)?;
         }
         self.produce(EVENTS, IDEMPOTENT_PRODUCER)
     }
 
     pub(super) fn producer_id(&mut self) -> Checked<i64> {
-        let request = init_producer_id::InitProducerIdRequest {
-            transactional_id: None,
-            ..Default::default()
-        };
-        Ok(self
-            .retry(Side::Destination, EVENTS, &request, 2, |response| response.error_code)?
-            .producer_id)
+        let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
+        Ok(self.execute(Side::Destination.leader(EVENTS), &request, 2)?.producer_id)
     }
 
     /// Writes a batch or a marker of a random producer. Only producer 0 has no transactions.
@@ -271,17 +170,15 @@ impl Run {
         partition: TopicPartition,
         batch: &Bytes,
     ) -> Checked<i64> {
-        let request = produce_request(partition, batch);
-        let response = self.retry(side, partition, &request, 9, |response| {
-            response.responses[0].partition_responses[0].error_code
-        })?;
+        let response =
+            self.execute(side.leader(partition), &produce_request(partition, batch), 9)?;
         Ok(response.responses[0].partition_responses[0].base_offset)
     }
 
     pub(super) fn expect_read_only(&mut self) -> Checked {
         let unused_producer = 7;
         let request = produce_request(EVENTS, &first_batch(self.rng(), unused_producer));
-        match self.call(Side::Destination, EVENTS, &request, 9)? {
+        match self.call(Side::Destination.leader(EVENTS), &request, 9)? {
             Some(response) if response.responses[0].partition_responses[0].error_code == 0 => {
                 Err("a mirrored topic accepts a producer's batch".to_owned())
             }
@@ -301,22 +198,10 @@ impl Run {
 
     /// Writes the marker as a coordinator would.
     fn end_transaction(&mut self, partition: TopicPartition, producer_id: i64) -> Checked {
-        let topics = vec![markers::WritableTxnMarkerTopic {
-            name: partition.topic.to_owned(),
-            partition_indexes: vec![partition.index],
-        }];
-        let transaction_result = self.rng().chance_per_mille(600);
-        let marker = markers::WritableTxnMarker {
-            producer_id,
-            transaction_result,
-            topics,
-            ..Default::default()
-        };
-
-        let request = markers::WriteTxnMarkersRequest { markers: vec![marker] };
-        self.retry(Side::Source, partition, &request, 1, |response| {
-            response.markers[0].topics[0].partitions[0].error_code
-        })?;
+        let is_commit = self.rng().chance_per_mille(600);
+        let request =
+            requests::write_marker(partition.topic, partition.index, producer_id, is_commit);
+        self.execute(Side::Source.leader(partition), &request, 1)?;
 
         self.model(partition).open.remove(&producer_id);
         let end = self.list_offset(Side::Source, partition, LATEST)?;
@@ -346,20 +231,8 @@ impl Run {
         let mut log = Vec::new();
         let mut stable = 0;
         while !offsets.is_empty() {
-            let partitions = vec![fetch::FetchPartition {
-                partition: partition.index,
-                fetch_offset: offsets.start,
-                partition_max_bytes: 1 << 20,
-                ..Default::default()
-            }];
-            let topics = vec![fetch::FetchTopic {
-                topic: partition.topic.to_owned(),
-                partitions,
-                ..Default::default()
-            }];
-            let request = fetch::FetchRequest { topics, ..Default::default() };
-
-            let response = self.retry(side, partition, &request, 11, |response| {
+            let request = requests::fetch(partition.topic, partition.index, offsets.start, 1 << 20);
+            let response = self.retry(side.leader(partition), &request, 11, |response| {
                 let data = &response.responses[0].partitions[0];
                 let is_empty = data.records.as_ref().is_none_or(Bytes::is_empty);
                 // An empty response counts as an error, so that the fetch is retried.
@@ -382,20 +255,8 @@ impl Run {
         partition: TopicPartition,
         timestamp: i64,
     ) -> Checked<i64> {
-        let partitions = vec![list_offsets::ListOffsetsPartition {
-            partition_index: partition.index,
-            timestamp,
-            ..Default::default()
-        }];
-        let topics =
-            vec![list_offsets::ListOffsetsTopic { name: partition.topic.to_owned(), partitions }];
-        let request =
-            list_offsets::ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-
-        let response = self.retry(side, partition, &request, 5, |response| {
-            response.topics[0].partitions[0].error_code
-        })?;
-        Ok(response.topics[0].partitions[0].offset)
+        let request = requests::list_offsets(partition.topic, partition.index, timestamp);
+        Ok(self.execute(side.leader(partition), &request, 5)?.topics[0].partitions[0].offset)
     }
 
     /// Deletes records of the source, but none of an open transaction.
@@ -403,19 +264,8 @@ impl Run {
         self.end_transactions()?;
         self.model(partition).start = self.model(partition).start.max(offset);
 
-        let partitions = vec![delete_records::DeleteRecordsPartition {
-            partition_index: partition.index,
-            offset,
-        }];
-        let topics = vec![delete_records::DeleteRecordsTopic {
-            name: partition.topic.to_owned(),
-            partitions,
-        }];
-        let request = delete_records::DeleteRecordsRequest { topics, timeout_ms: 2_000 };
-        self.retry(Side::Source, partition, &request, 1, |response| {
-            response.topics[0].partitions[0].error_code
-        })
-        .map(drop)
+        let request = requests::delete_records(partition.topic, partition.index, offset, 2_000);
+        self.execute(Side::Source.leader(partition), &request, 1).map(drop)
     }
 
     /// Commits the group's offset and records it in the model. For a commit at the source, the
@@ -426,25 +276,9 @@ impl Run {
         partition: TopicPartition,
         committed_offset: i64,
     ) -> Checked {
-        let partitions = vec![offset_commit::OffsetCommitRequestPartition {
-            partition_index: partition.index,
-            committed_offset,
-            ..Default::default()
-        }];
-        let topics = vec![offset_commit::OffsetCommitRequestTopic {
-            name: partition.topic.to_owned(),
-            partitions,
-            ..Default::default()
-        }];
-        let request = offset_commit::OffsetCommitRequest {
-            group_id: GROUP.to_owned(),
-            topics,
-            ..Default::default()
-        };
-
-        self.retry(side, coordinator(), &request, 8, |response| {
-            response.topics[0].partitions[0].error_code
-        })?;
+        let request =
+            requests::commit_offset(GROUP, partition.topic, partition.index, committed_offset);
+        self.execute(side.leader(coordinator()), &request, 8)?;
 
         if side == Side::Source {
             let ends =
@@ -459,19 +293,10 @@ impl Run {
 
     /// Returns the group's offset at the destination.
     pub(super) fn committed(&mut self, partition: TopicPartition) -> Checked<Option<i64>> {
-        self.find_coordinator(Side::Destination, GROUP_KEY)?;
+        self.find_coordinator(Side::Destination, requests::GROUP_KEY)?;
 
-        let topics = vec![offset_fetch::OffsetFetchRequestTopic {
-            name: partition.topic.to_owned(),
-            partition_indexes: vec![partition.index],
-        }];
-        let request = offset_fetch::OffsetFetchRequest {
-            group_id: GROUP.to_owned(),
-            topics: Some(topics),
-            ..Default::default()
-        };
-        let response = self
-            .retry(Side::Destination, coordinator(), &request, 7, |response| response.error_code)?;
+        let request = requests::fetch_offset(GROUP, partition.topic, partition.index);
+        let response = self.execute(Side::Destination.leader(coordinator()), &request, 7)?;
 
         let fetched = &response.topics[0].partitions[0];
         // The group commits without a leader epoch, so the destination must not return one.
@@ -483,7 +308,7 @@ impl Run {
 
     pub(super) fn try_request(&mut self, action: Action) -> Checked<Option<Response>> {
         let request = protocol::Request { name: "sim".to_owned(), action }.encode();
-        Ok(self.call(Side::Destination, EVENTS, &request, 2)?.as_ref().map(Response::decode))
+        Ok(self.call(Side::Destination.leader(EVENTS), &request, 2)?.as_ref().map(Response::decode))
     }
 
     /// Repeats a mirror command until it succeeds. "Already exists" means that an earlier attempt

@@ -180,7 +180,7 @@ impl Run {
         for _ in 0..step_count {
             let step = self.choose_step();
             self.coverage.steps.push(step);
-            self.site.log(format_args!("step {step:?}"));
+            self.site.trace(format_args!("step {step:?}"));
 
             self.maybe_copy_disk();
             self.take(step)?;
@@ -251,7 +251,7 @@ impl Run {
     /// Audits all topics and groups after a step. The producers write first, so that lost offsets
     /// are reused before any group returns.
     fn check(&mut self) -> Checked {
-        self.site.log(format_args!("check"));
+        self.site.trace(format_args!("check"));
         let writable = self.writable_topics();
         self.producers.resume(&mut self.site, &mut self.ledger, &writable)?;
         self.await_mirror()?;

@@ -1,19 +1,13 @@
 //! Creates topics, changes settings and finds coordinators.
 
-use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
 use millrace_replication::ResourceType;
 use millrace_world::Rng;
 
 use super::ledger::Policy;
 use super::site::{Side, Site};
 use super::{COMPACTED, Checked, Run, TIERED, Topic};
+use crate::cluster::script::Script as _;
+use crate::requests;
 
 pub(super) const OFFSETS: Topic = "__consumer_offsets";
 pub(super) const TRANSACTIONS: Topic = "__transaction_state";
@@ -65,23 +59,8 @@ impl Site {
             settings.push(("delete.retention.ms", "500"));
         }
 
-        let configs = settings.into_iter().map(|(name, value)| CreatableTopicConfig {
-            name: name.to_owned(),
-            value: Some(value.to_owned()),
-        });
-        let topics = vec![CreatableTopic {
-            name: topic.to_owned(),
-            num_partitions: 1,
-            replication_factor: i16::try_from(replicas).expect("there are few nodes"),
-            assignments: Vec::new(),
-            configs: configs.collect(),
-        }];
-
-        let request = CreateTopicsRequest { topics, ..Default::default() };
-        self.retry(side, topic, &request, 5, |response| {
-            unless(ErrorCode::TopicAlreadyExists, response.topics[0].error_code)
-        })
-        .map(drop)
+        let replicas = i16::try_from(replicas).expect("there are few nodes");
+        self.ensure_topic(side.leader(topic), requests::topic(topic, 1, replicas, &settings))
     }
 
     /// Changes settings in the main cluster.
@@ -91,21 +70,9 @@ impl Site {
         name: &str,
         settings: &[(&str, &str)],
     ) -> Checked {
-        let configs = settings.iter().map(|&(name, value)| AlterableConfig {
-            name: name.to_owned(),
-            config_operation: 0,
-            value: Some(value.to_owned()),
-        });
-        let resources = vec![AlterConfigsResource {
-            resource_type: resource_type.id(),
-            resource_name: name.to_owned(),
-            configs: configs.collect(),
-        }];
-
-        let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        let request = requests::alter_configs(resource_type, name, settings);
         // The topic only selects the node that gets the request.
-        self.retry(Side::Main, TIERED, &request, 1, |response| response.responses[0].error_code)
-            .map(drop)
+        self.execute(Side::Main.leader(TIERED), &request, 1).map(drop)
     }
 
     /// Makes the cluster create [`OFFSETS`] or [`TRANSACTIONS`] if it lacks that topic.
@@ -114,16 +81,7 @@ impl Site {
             return Ok(());
         }
 
-        let request = FindCoordinatorRequest {
-            key: "any".to_owned(),
-            key_type: (topic == TRANSACTIONS).into(),
-            ..Default::default()
-        };
-        self.retry(side, topic, &request, 3, |response| response.error_code).map(drop)
+        let request = requests::find_coordinator((topic == TRANSACTIONS).into(), "any");
+        self.execute(side.leader(topic), &request, 3).map(drop)
     }
-}
-
-/// Returns 0 for the `harmless` error, which means that an earlier attempt has had the effect.
-pub(super) fn unless(harmless: ErrorCode, code: i16) -> i16 {
-    if code == harmless.code() { 0 } else { code }
 }

@@ -64,7 +64,7 @@ impl Run {
         let candidates = self.removable_paths(node);
         if !candidates.is_empty() {
             let path = &candidates[self.rng().index(candidates.len())];
-            self.site.log(format_args!("{} is removed", path.display()));
+            self.site.trace(format_args!("{} is removed", path.display()));
             self.site.cluster.nodes[node].world.disk_mut().erase(path);
 
             // Only the leader's first response shows a node that it has lost the start of a log.
@@ -86,7 +86,7 @@ impl Run {
         self.end_process(0)?;
 
         let topic = [TIERED, COMPACTED][self.rng().index(2)];
-        self.site.log(format_args!("the only replica of {topic} is removed"));
+        self.site.trace(format_args!("the only replica of {topic} is removed"));
         self.site.cluster.nodes[0].world.disk_mut().erase(format!("{LOG_DIR}/{topic}-0"));
         self.bring_back(0)
     }
@@ -127,7 +127,7 @@ impl Run {
     /// Stops or kills a node, which then stays down until it is resumed.
     fn end_process(&mut self, node: usize) -> Checked {
         let is_clean = self.rng().chance_per_mille(500);
-        self.site.log(format_args!("node {} ends, cleanly: {is_clean}", node + 1));
+        self.site.trace(format_args!("node {} ends, cleanly: {is_clean}", node + 1));
         if is_clean {
             self.site.cluster.nodes[node].stop();
             let incarnation = self.site.cluster.nodes[node].incarnations;

@@ -6,14 +6,14 @@ use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
 use millrace_net::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 use millrace_net::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use millrace_replication::{BrokerId, ResourceType};
 
-use super::admin::unless;
 use super::site::{Side, Site};
 use super::{Checked, Run, TIERED};
 use crate::cluster::node::id_of;
+use crate::cluster::script::{Script as _, unless};
+use crate::requests;
 
 const DRAINED_NODES: &str = "millrace.drained.nodes";
 
@@ -47,7 +47,7 @@ impl Run {
 
         let request =
             RemoveRaftVoterRequest { cluster_id: None, voter_id: id.0, voter_directory_id };
-        self.site.retry(Side::Main, TIERED, &request, 0, |response| {
+        self.site.retry(Side::Main.leader(TIERED), &request, 0, |response| {
             unless(ErrorCode::VoterNotFound, response.error_code)
         })?;
 
@@ -62,7 +62,7 @@ impl Run {
             voter_directory_id,
             ..Default::default()
         };
-        self.site.retry(Side::Main, TIERED, &request, 0, |response| {
+        self.site.retry(Side::Main.leader(TIERED), &request, 0, |response| {
             unless(ErrorCode::DuplicateVoter, response.error_code)
         })?;
 
@@ -80,8 +80,7 @@ impl Site {
         let moves: Vec<_> = misplaced.map(|from| Move { from, to: replicas.clone() }).collect();
         self.reassign(&moves)?;
 
-        let request = ElectLeadersRequest { topic_partitions: None, ..Default::default() };
-        self.call(Side::Main, TIERED, &request, 2).map(drop)
+        self.call(Side::Main.leader(TIERED), &requests::elect_preferred(), 2).map(drop)
     }
 
     /// Plans to drain the node that is `leaving`, or else to give every node a replica of everything.
@@ -137,7 +136,7 @@ impl Site {
         });
         let request =
             AlterPartitionReassignmentsRequest { topics: topics.collect(), ..Default::default() };
-        self.retry(Side::Main, TIERED, &request, 0, |response| response.error_code)?;
+        self.execute(Side::Main.leader(TIERED), &request, 0)?;
 
         self.wait("the replicas have moved", |site| {
             moves.iter().all(|Move { from, to }| {

@@ -23,6 +23,7 @@ use super::reader::Offsets;
 use super::site::{Side, Site};
 use super::{COMPACTED, Checked, TIERED, Topic};
 use crate::cluster::Plant;
+use crate::cluster::script::Script as _;
 use crate::groups::wire::subscription;
 
 const MEMBER: &str = "member";
@@ -193,7 +194,7 @@ impl Group {
             request.member_id.clone_from(&member.id);
             request.generation_id_or_member_epoch = member.epoch;
 
-            let response = site.call(side, OFFSETS, &request, 9)?;
+            let response = site.call(side.leader(OFFSETS), &request, 9)?;
             let is_stored = response.is_some_and(|response| {
                 response.topics.iter().all(|topic| topic.partitions[0].error_code == 0)
             });
@@ -201,7 +202,7 @@ impl Group {
             Ok(is_stored.then_some(()))
         })?;
 
-        site.log(format_args!("group {} commits {positions:?}, epochs: {has_epochs}", self.id()));
+        site.trace(format_args!("group {} commits {positions:?}, epochs: {has_epochs}", self.id()));
         self.committed.extend(positions.iter().map(|(&topic, position)| (topic, position.offset)));
         self.commit_count += 1;
         Ok(())
@@ -219,7 +220,7 @@ impl Group {
         };
 
         site.find_coordinator(Side::Main, OFFSETS)?;
-        let response = site.retry(Side::Main, OFFSETS, &request, 7, |response| {
+        let response = site.retry(Side::Main.leader(OFFSETS), &request, 7, |response| {
             let mut codes = response.topics.iter().map(|topic| topic.partitions[0].error_code);
             codes.find(|code| *code != 0).unwrap_or(response.error_code)
         })?;
@@ -251,7 +252,7 @@ impl Group {
             ..Default::default()
         };
         let joined =
-            site.retry(Side::Main, OFFSETS, &request, 5, |response| response.error_code)?;
+            site.retry(Side::Main.leader(OFFSETS), &request, 5, |response| response.error_code)?;
 
         // If this request fails, so does the commit, and the member joins again.
         let request = SyncGroupRequest {
@@ -260,7 +261,7 @@ impl Group {
             member_id: joined.member_id.clone(),
             ..Default::default()
         };
-        site.call(Side::Main, OFFSETS, &request, 3)?;
+        site.call(Side::Main.leader(OFFSETS), &request, 3)?;
         Ok(Member { id: joined.member_id, epoch: joined.generation_id })
     }
 
@@ -274,7 +275,7 @@ impl Group {
             ..Default::default()
         };
         let joined =
-            site.retry(Side::Main, OFFSETS, &request, 1, |response| response.error_code)?;
+            site.retry(Side::Main.leader(OFFSETS), &request, 1, |response| response.error_code)?;
         Ok(Member { id: request.member_id, epoch: joined.member_epoch })
     }
 
@@ -293,7 +294,7 @@ impl Group {
             ..Default::default()
         };
         let joined =
-            site.retry(Side::Main, OFFSETS, &request, 0, |response| response.error_code)?;
+            site.retry(Side::Main.leader(OFFSETS), &request, 0, |response| response.error_code)?;
         Ok(Member { id: request.member_id, epoch: joined.member_epoch })
     }
 }

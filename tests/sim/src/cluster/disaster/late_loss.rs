@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use millrace_engine::{BatchBuilder, BatchSpec};
-use millrace_net::messages::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::create_topics::CreatableTopic;
 use millrace_replication::loss::Losses;
 
 use super::share::{self, ShareWorker};
 use super::site::{Side, Site};
 use super::{Checked, TIERED, Topic};
-use crate::cluster::node::id_of;
+use crate::cluster::script::Script as _;
+use crate::cluster::topics::assigned_topic;
 use crate::cluster::{MS, Plant, SECOND};
+use crate::requests;
 
 const STATE_TOPIC: Topic = "__share_group_state";
 
@@ -61,33 +59,16 @@ fn knows_loss(site: &Site, node: usize) -> bool {
 
 /// Creates a topic with one partition and one replica.
 fn create_topic_on(site: &mut Site, topic: Topic, node: usize) -> Checked {
-    let assignment =
-        CreatableReplicaAssignment { partition_index: 0, broker_ids: vec![id_of(node).0] };
-    let name = "min.insync.replicas".to_owned();
-    let topics = vec![CreatableTopic {
-        name: topic.to_owned(),
-        num_partitions: -1,
-        replication_factor: -1,
-        assignments: vec![assignment],
-        configs: vec![CreatableTopicConfig { name, value: Some("1".to_owned()) }],
-    }];
-
-    let request = CreateTopicsRequest { topics, ..Default::default() };
-    site.retry(Side::Main, topic, &request, 5, |response| response.topics[0].error_code).map(drop)
+    let configs = requests::topic_configs(&[("min.insync.replicas", "1")]);
+    site.ensure_topic(
+        Side::Main.leader(topic),
+        CreatableTopic { configs, ..assigned_topic(topic, [[node]]) },
+    )
 }
 
 fn write(site: &mut Site) -> Checked {
-    let mut batch = BatchBuilder::new(BatchSpec::default());
-    batch.append(site.cluster.nodes[0].world.now().wall.0, None, Some(b"value"), &[]);
-    let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
-    let topic_data =
-        vec![TopicProduceData { name: TIERED.to_owned(), partition_data, ..Default::default() }];
-
-    let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 500, topic_data };
-    site.retry(Side::Main, TIERED, &request, 9, |response| {
-        response.responses[0].partition_responses[0].error_code
-    })
-    .map(drop)
+    let batch = requests::batch(site.cluster.nodes[0].world.now().wall.0, None, Some(b"value"));
+    site.execute(Side::Main.leader(TIERED), &requests::produce(TIERED, 0, batch, 500), 9).map(drop)
 }
 
 /// Accepts records until the one at `offset` is confirmed.

@@ -11,6 +11,7 @@ use super::producer::Producers;
 use super::site::{Side, Site};
 use super::{Checked, MIRRORED, Run};
 use crate::cluster::node::{Node, PORT};
+use crate::cluster::script::Script as _;
 use crate::cluster::terms::Control;
 use crate::cluster::{Parameters, Plant, SECOND};
 
@@ -136,7 +137,7 @@ impl Run {
         let statuses = self.site.mirror(Action::Describe)?;
         let partition = statuses.first().and_then(|status| status.partitions.first());
         let (_, _, progress) = partition.ok_or("the mirror's status lacks its partition")?;
-        self.site.log(format_args!("the mirror reports {progress:?}"));
+        self.site.trace(format_args!("the mirror reports {progress:?}"));
 
         // A forced promotion aborts a partly copied transaction, so its copied records go too.
         let first_lost = if progress.in_transaction {
@@ -181,7 +182,7 @@ impl Site {
     /// Sends the request of a `millrace mirror` command until it succeeds.
     fn mirror(&mut self, action: Action) -> Checked<Vec<Status>> {
         let request = Request { name: "sim".to_owned(), action }.encode();
-        let response = self.retry(Side::Main, MIRRORED, &request, 2, |response| {
+        let response = self.retry(Side::Main.leader(MIRRORED), &request, 2, |response| {
             if let Response::Failed(code, _) = Response::decode(response) { code } else { 0 }
         })?;
 

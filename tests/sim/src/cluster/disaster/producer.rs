@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use millrace_engine::{BatchBuilder, BatchFlags, BatchSpec, ProducerId, ProducerStamp};
 use millrace_net::messages::end_txn::EndTxnRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::produce::ProduceRequest;
 
 use super::admin::TRANSACTIONS;
 use super::ledger::{Ledger, Policy, Record};
 use super::site::{Side, Site};
 use super::{Checked, Topic};
+use crate::cluster::script::Script as _;
 use crate::cluster::tier::EARLY_MS;
 use crate::record::RecordId;
+use crate::requests;
 
 const TRANSACTIONAL_ID: &str = "writer";
 const TRANSACTION_TIMEOUT_MS: i32 = 15_000;
@@ -42,8 +44,7 @@ impl Session {
             transaction_timeout_ms: TRANSACTION_TIMEOUT_MS,
             ..Default::default()
         };
-        let response =
-            site.retry(side, TRANSACTIONS, &request, 5, |response| response.error_code)?;
+        let response = site.execute(side.leader(TRANSACTIONS), &request, 5)?;
 
         Ok(Self {
             side,
@@ -79,22 +80,14 @@ impl Session {
         let bytes = batch.build().expect("an uncompressed batch always builds");
         let request = ProduceRequest {
             transactional_id: self.transactional_id.clone(),
-            acks: -1,
-            timeout_ms: 2_000,
-            topic_data: vec![TopicProduceData {
-                name: topic.to_owned(),
-                partition_data: vec![PartitionProduceData { index: 0, records: Some(bytes) }],
-                ..Default::default()
-            }],
+            ..requests::produce(topic, 0, bytes, 2_000)
         };
-        let response = site.retry(self.side, topic, &request, 12, |response| {
-            response.responses[0].partition_responses[0].error_code
-        })?;
+        let response = site.execute(self.side.leader(topic), &request, 12)?;
 
         for record in &mut records {
             record.offset += response.responses[0].partition_responses[0].base_offset;
         }
-        site.log(format_args!("{topic} has {records:?} of {producer:?}"));
+        site.trace(format_args!("{topic} has {records:?} of {producer:?}"));
         Ok(records)
     }
 
@@ -105,9 +98,9 @@ impl Session {
             producer_epoch: self.epoch,
             committed,
         };
-        let response =
-            site.retry(self.side, TRANSACTIONS, &request, 5, |response| response.error_code)?;
-        site.log(format_args!("{request:?} has succeeded"));
+        let response = site
+            .retry(self.side.leader(TRANSACTIONS), &request, 5, |response| response.error_code)?;
+        site.trace(format_args!("{request:?} has succeeded"));
 
         // EndTxn version 5 returns a new epoch, in which the sequence numbers restart.
         self.id = response.producer_id;

@@ -3,18 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_engine::{BatchIter, BatchView, OpenBatch};
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use millrace_net::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
+use millrace_net::messages::fetch::{FetchRequest, PartitionData};
 
 use super::ledger::{Ledger, Record};
 use super::producer::value_of;
 use super::site::{Side, Site};
 use super::{COMPACTED, Checked, Topic};
 use crate::cluster::node::leader_index;
+use crate::cluster::script::Script as _;
 use crate::cluster::tier::EARLY_MS;
 use crate::consumer::{EARLIEST, LATEST};
+use crate::requests;
 
 /// An offset for each topic.
 pub(super) type Offsets = BTreeMap<Topic, i64>;
@@ -79,7 +78,7 @@ impl Site {
     pub(super) fn audit(&mut self, ledger: &mut Ledger, ends: &Offsets) -> Checked {
         for (&topic, &end) in ends {
             let records = self.read_consistently(topic, end)?;
-            self.log(format_args!("{topic} ends at {end} and serves {records:?}"));
+            self.trace(format_args!("{topic} ends at {end} and serves {records:?}"));
             ledger.audit(topic, &records)?;
         }
         Ok(())
@@ -126,20 +125,14 @@ impl Site {
         topic: Topic,
         fetch_offset: i64,
     ) -> Checked<Option<PartitionData>> {
-        let partitions = vec![FetchPartition {
-            fetch_offset,
-            partition_max_bytes: 1 << 20,
-            ..Default::default()
-        }];
         let request = FetchRequest {
             max_wait_ms: 50,
             min_bytes: 1,
             isolation_level: 1,
-            topics: vec![FetchTopic { topic: topic.to_owned(), partitions, ..Default::default() }],
-            ..Default::default()
+            ..requests::fetch(topic, 0, fetch_offset, 1 << 20)
         };
 
-        let response = self.call(side, topic, &request, 12)?;
+        let response = self.call(side.leader(topic), &request, 12)?;
         Ok(response.and_then(|mut response| response.responses.pop()?.partitions.pop()))
     }
 
@@ -149,13 +142,7 @@ impl Site {
     }
 
     fn list_offset(&mut self, side: Side, topic: Topic, timestamp: i64) -> Checked<i64> {
-        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
-        let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
-        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-
-        let response = self.retry(side, topic, &request, 5, |response| {
-            response.topics[0].partitions[0].error_code
-        })?;
-        Ok(response.topics[0].partitions[0].offset)
+        let request = requests::list_offsets(topic, 0, timestamp);
+        Ok(self.execute(side.leader(topic), &request, 5)?.topics[0].partitions[0].offset)
     }
 }

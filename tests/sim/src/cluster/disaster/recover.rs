@@ -22,6 +22,7 @@ use super::{Checked, Run, Topic};
 use crate::cluster::network::Starved;
 use crate::cluster::node::Node;
 use crate::cluster::rules::Rules;
+use crate::cluster::script::Script as _;
 use crate::setup::LOG_DIR;
 
 impl Run {
@@ -40,7 +41,7 @@ impl Run {
             }
         }
         let plan = run_recover(&mut self.site.cluster.nodes[survivor])?;
-        self.site.log(format_args!("node {} recovers: {:?}", survivor + 1, plan.losses));
+        self.site.trace(format_args!("node {} recovers: {:?}", survivor + 1, plan.losses));
 
         // The command reports losses without offsets. The ledger permits only the loss of records
         // that neither the survivor nor the bucket had.
@@ -75,13 +76,13 @@ impl Run {
         self.site.latest_offset(Side::Main, topic)?;
         let topics = vec![TopicRequest { name: topic.to_owned(), partition_indexes: vec![0] }];
         let request = DescribeProducersRequest { topics };
-        let response = self.site.retry(Side::Main, topic, &request, 0, |response| {
+        let response = self.site.retry(Side::Main.leader(topic), &request, 0, |response| {
             response.topics[0].partitions[0].error_code
         })?;
 
         let producers = &response.topics[0].partitions[0].active_producers;
         for producer in producers.iter().filter(|producer| producer.current_txn_start_offset >= 0) {
-            self.site.log(format_args!("{topic} has a hanging transaction: {producer:?}"));
+            self.site.trace(format_args!("{topic} has a hanging transaction: {producer:?}"));
             self.ledger.report_loss(topic, producer.current_txn_start_offset);
 
             let markers = vec![WritableTxnMarker {
@@ -95,13 +96,7 @@ impl Run {
                 coordinator_epoch: producer.coordinator_epoch.max(0),
                 ..Default::default()
             }];
-            self.site.retry(
-                Side::Main,
-                topic,
-                &WriteTxnMarkersRequest { markers },
-                1,
-                |response| response.markers[0].topics[0].partitions[0].error_code,
-            )?;
+            self.site.execute(Side::Main.leader(topic), &WriteTxnMarkersRequest { markers }, 1)?;
         }
         Ok(())
     }

@@ -57,7 +57,7 @@ impl Site {
         let outcome = self.cluster.command(&self.store, &mut files, |io| async move {
             restore::run(&io, &options).await
         })?;
-        self.log(format_args!(
+        self.trace(format_args!(
             "the restore moves {:?}: {:?}",
             outcome.moved, outcome.plan.warnings
         ));
@@ -70,7 +70,7 @@ impl Site {
             let restored = restored.ok_or_else(|| format!("the restore lacks {topic}"))?;
             ends.insert(topic, restored.manifest.end.0 + excess);
         }
-        self.log(format_args!("the restore reports the ends {ends:?}"));
+        self.trace(format_args!("the restore reports the ends {ends:?}"));
         Ok(Restoration { files, ends })
     }
 
@@ -131,7 +131,7 @@ impl Run {
 
     /// The operator first starts empty nodes with the old cluster's id, and creates a topic again.
     fn start_empty_cluster(&mut self, cluster_id: String) -> Checked {
-        self.site.log(format_args!("an empty cluster starts"));
+        self.site.trace(format_args!("an empty cluster starts"));
         self.site.destroy();
         self.site.cluster.nodes[0].preset_cluster_id = Some(cluster_id);
         for node in self.site.nodes_mut() {
@@ -145,7 +145,7 @@ impl Run {
 
     /// The operator first starts the only node on an old copy of its disk.
     fn start_old_cluster(&mut self) -> Checked {
-        self.site.log(format_args!("an old cluster starts"));
+        self.site.trace(format_args!("an old cluster starts"));
         let copy = self.old_disk.take().expect("a disk is copied before each step");
         self.site.destroy();
 
@@ -176,7 +176,7 @@ impl Run {
         let result = self.check_restored(&mut copy);
         let node = &mut copy.cluster.nodes[0];
         for line in node.world.trace_mut().take_log() {
-            self.site.log(format_args!("rehearsal: {line}"));
+            self.site.trace(format_args!("rehearsal: {line}"));
         }
         self.site.cluster.nodes[0].turns += node.turns;
         result.map_err(|violation| format!("in a rehearsal, {violation}"))

@@ -17,6 +17,7 @@ use super::reader::records_of;
 use super::site::{Side, Site};
 use super::{Checked, TIERED};
 use crate::cluster::Plant;
+use crate::cluster::script::Script as _;
 
 const GROUP: &str = "Share";
 const MEMBER: &str = "worker";
@@ -64,7 +65,7 @@ impl ShareWorker {
         }
 
         let data = fetch(site, 0, Vec::new())?.unwrap_or_default();
-        site.log(format_args!(
+        site.trace(format_args!(
             "share fetch: error {}, {:?}",
             data.error_code, data.acquired_records
         ));
@@ -111,7 +112,7 @@ pub(super) fn join(site: &mut Site) -> Checked {
         ..Default::default()
     };
     site.find_coordinator(Side::Main, OFFSETS)?;
-    site.retry(Side::Main, OFFSETS, &request, 1, |response| response.error_code).map(drop)
+    site.retry(Side::Main.leader(OFFSETS), &request, 1, |response| response.error_code).map(drop)
 }
 
 pub(super) fn fetch(
@@ -133,6 +134,6 @@ pub(super) fn fetch(
         ..Default::default()
     };
 
-    let response = site.call(Side::Main, TIERED, &request, 2)?;
+    let response = site.call(Side::Main.leader(TIERED), &request, 2)?;
     Ok(response.and_then(|mut response| response.responses.pop()?.partitions.pop()))
 }

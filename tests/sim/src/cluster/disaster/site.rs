@@ -1,17 +1,16 @@
 //! A cluster with its store, and the connections over which the clients reach it.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use millrace_io::ListenerId;
-use millrace_net::{ErrorCode, Request};
+use millrace_net::Request;
 use millrace_world::{Rng, Store, StoreFaults};
 
 use super::{Checked, Topic};
 use crate::cluster::node::{Node, id_of, leader_index};
-use crate::cluster::script::Script;
+use crate::cluster::script::{Script, Target};
 use crate::cluster::terms::{Control, Scenario};
-use crate::cluster::{Cluster, MS, Parameters, Plant, SECOND, controller};
+use crate::cluster::{Cluster, MS, Parameters, Plant, SECOND};
 use crate::link::Link;
 
 /// The longest wait for anything. It exceeds the time after which a hanging transaction is aborted.
@@ -23,6 +22,15 @@ pub(super) enum Side {
     Main,
     /// The single node that the main cluster mirrors.
     Source,
+}
+
+impl Side {
+    pub(super) const fn leader(self, topic: Topic) -> Target<'static> {
+        match self {
+            Self::Main => Target::Leader(topic, 0),
+            Self::Source => Target::SourceLeader(topic, 0),
+        }
+    }
 }
 
 pub(super) struct Site {
@@ -48,6 +56,43 @@ impl Script for Site {
             self.cluster.nodes.iter_mut().for_each(Node::heal);
         }
         Ok(())
+    }
+
+    fn may_retry(waited_ns: u64, _: u64) -> bool {
+        waited_ns < WAIT_NS_MAX
+    }
+
+    fn retry_pause_ms(waited_ms: u64) -> u64 {
+        10 + waited_ms / 8
+    }
+
+    /// A request for a partition without a leader goes to any node. Connections stay open.
+    fn call<R: Request>(
+        &mut self,
+        target: Target<'_>,
+        request: &R,
+        version: i16,
+    ) -> Checked<Option<R::Response>> {
+        let index = if let Target::Leader(topic, index) = target {
+            leader_index(self.cluster.image(), topic, index).unwrap_or_else(|| self.any_node())
+        } else {
+            target.node(&self.cluster)
+        };
+        let node = &mut self.cluster.nodes[index];
+        if !node.is_serving() {
+            return Ok(None);
+        }
+
+        let incarnation = node.incarnations;
+        let mut link = match self.links.remove(&index) {
+            Some((owner, link)) if owner == incarnation && !link.has_ended(&node.world) => link,
+            _ => Link::to(&mut node.world, ListenerId(0)),
+        };
+        let response = self.call_link(index, &mut link, request, version)?;
+        if response.is_some() {
+            self.links.insert(index, (incarnation, link));
+        }
+        Ok(response)
     }
 }
 
@@ -95,12 +140,6 @@ impl Site {
         self.cluster.nodes[0].world.trace().is_logging()
     }
 
-    /// Adds a line to the trace that `--tell` prints.
-    pub(super) fn log(&mut self, line: fmt::Arguments<'_>) {
-        let now = self.cluster.now;
-        self.cluster.nodes[0].world.trace_mut().line(format_args!("{now} script: {line}"));
-    }
-
     /// Sometimes starts a short fault of a node, the network or the store.
     pub(super) fn maybe_inject_fault(&mut self) {
         let until = self.cluster.now + self.rng().below(SECOND);
@@ -117,29 +156,8 @@ impl Site {
             _ => return,
         }
 
-        self.log(format_args!("a fault lasts until {until}"));
+        self.trace(format_args!("a fault lasts until {until}"));
         self.heals_at = self.heals_at.max(Some(until));
-    }
-
-    /// Repeats `attempt` until it returns a value. It is a violation if it never does.
-    pub(super) fn until<T>(
-        &mut self,
-        goal: &str,
-        mut attempt: impl FnMut(&mut Self) -> Checked<Option<T>>,
-    ) -> Checked<T> {
-        let start = self.cluster.now;
-        while self.cluster.now < start + WAIT_NS_MAX {
-            if let Some(value) = attempt(self)? {
-                return Ok(value);
-            }
-            // The pause grows with the time waited.
-            self.pause(10 + (self.cluster.now - start) / MS / 8)?;
-        }
-        Err(format!("it never happens that {goal}: {}", controller::describe(self.cluster.image())))
-    }
-
-    pub(super) fn wait(&mut self, goal: &str, condition: impl Fn(&Self) -> bool) -> Checked {
-        self.until(goal, |site| Ok(condition(site).then_some(())))
     }
 
     /// Waits until the faults have ended, all nodes vote and all replicas are in sync.
@@ -173,55 +191,5 @@ impl Site {
                 own.brokers().eq(image.brokers()) && own.topics().eq(image.topics())
             })
             && image.live_brokers().any(|broker| broker.id == id_of(index))
-    }
-
-    /// Sends a request to a topic's leader, or else to any node. Returns `None` if that is down.
-    pub(super) fn call<R: Request>(
-        &mut self,
-        side: Side,
-        topic: Topic,
-        request: &R,
-        version: i16,
-    ) -> Checked<Option<R::Response>> {
-        let leader = leader_index(self.cluster.image(), topic, 0);
-        let index = match side {
-            Side::Main => leader.unwrap_or_else(|| self.any_node()),
-            Side::Source => self.node_count(),
-        };
-        let node = &mut self.cluster.nodes[index];
-        if !node.is_serving() {
-            return Ok(None);
-        }
-
-        let incarnation = node.incarnations;
-        let mut link = match self.links.remove(&index) {
-            Some((owner, link)) if owner == incarnation && !link.has_ended(&node.world) => link,
-            _ => Link::to(&mut node.world, ListenerId(0)),
-        };
-        let response = self.call_link(index, &mut link, request, version)?;
-        if response.is_some() {
-            self.links.insert(index, (incarnation, link));
-        }
-        Ok(response)
-    }
-
-    /// Repeats a request until `code_of` finds no error in the response.
-    pub(super) fn retry<R: Request>(
-        &mut self,
-        side: Side,
-        topic: Topic,
-        request: &R,
-        version: i16,
-        code_of: impl Fn(&R::Response) -> i16,
-    ) -> Checked<R::Response> {
-        let mut last_error = None;
-        let result = self.until("it succeeds", |site| {
-            let response = site.call(side, topic, request, version)?;
-            last_error = response.as_ref().map(&code_of).and_then(ErrorCode::from_code);
-            Ok(if last_error == Some(ErrorCode::None) { response } else { None })
-        });
-        result.map_err(|violation| {
-            format!("{:?} for {topic} got {last_error:?}: {violation}", R::KEY)
-        })
     }
 }

@@ -13,15 +13,6 @@ pub mod zones;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_engine::{BatchBuilder, BatchSpec};
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_replication::image::Partition;
 use millrace_replication::{BrokerId, ResourceType};
 use millrace_shard::setup::Setup;
@@ -31,8 +22,9 @@ use super::node::{Node, id_of, leader_index};
 use super::script::Script;
 use super::terms::{Control, Scenario};
 use super::tier::EARLY_MS;
-use super::{Cluster, HEALING_NS, MS, Parameters, REPLICAS, SECOND, rules};
+use super::{Cluster, MS, Parameters, REPLICAS, SECOND, rules};
 use crate::outcome::Outcome;
+use crate::requests;
 
 /// The partitions of the clients' topic, which four and five nodes can share equally.
 pub(super) const BUSY_PARTITIONS: i32 = 20;
@@ -112,6 +104,10 @@ impl Script for Run {
         }
         Ok(())
     }
+
+    fn retry_pause_ms(_: u64) -> u64 {
+        50
+    }
 }
 
 impl Run {
@@ -182,8 +178,7 @@ impl Run {
         }
 
         self.set_rate("500000")?;
-        let topic_names = vec![TOPIC_TO_DELETE.to_owned()];
-        self.call_node(0, &DeleteTopicsRequest { topic_names, ..Default::default() }, 5)?;
+        self.call_node(0, &requests::delete_topic(TOPIC_TO_DELETE, 0), 5)?;
         self.inject_faults()?;
         self.await_balance()?;
 
@@ -343,47 +338,16 @@ impl Run {
                 .all(|shard| shard.balancer_paused.get() + shard.balancer_moves_planned.get() == 0)
     }
 
-    fn wait(&mut self, goal: &str, mut condition: impl FnMut(&Self) -> bool) -> Checked {
-        let deadline = self.cluster.now + HEALING_NS;
-        while !condition(self) {
-            if self.cluster.now > deadline {
-                let state = controller::describe(self.cluster.image());
-                return Err(format!("it never happens that {goal}: {state}"));
-            }
-            self.pause(50)?;
-        }
-        Ok(())
-    }
-
     fn create_topic(&mut self, name: &str, num_partitions: i32) -> Checked {
-        let min_isr = CreatableTopicConfig {
-            name: "min.insync.replicas".to_owned(),
-            value: Some("2".to_owned()),
-        };
-        let topics = vec![CreatableTopic {
-            name: name.to_owned(),
-            num_partitions,
-            replication_factor: 3,
-            configs: vec![min_isr],
-            ..CreatableTopic::default()
-        }];
-
-        self.call_node(0, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
+        let topic = requests::topic(name, num_partitions, 3, &[("min.insync.replicas", "2")]);
+        self.call_node(0, &requests::create_topic(topic), 5)?;
         self.wait("the topic exists", |run| run.cluster.image().topic(name).is_some())
     }
 
     /// Writes batches to an idle partition, and remembers its log.
     fn fill(&mut self, topic: &'static str, index: i32, mut batches: usize) -> Checked {
-        let mut batch = BatchBuilder::new(BatchSpec::default());
-        batch.append(EARLY_MS, None, Some(&[7; BATCH_BYTES]), &[]);
-        let records = Some(batch.build().expect("there is no codec"));
-        let topic_data = vec![TopicProduceData {
-            name: topic.to_owned(),
-            partition_data: vec![PartitionProduceData { index, records }],
-            ..TopicProduceData::default()
-        }];
-        let request =
-            ProduceRequest { acks: -1, timeout_ms: 5_000, topic_data, ..Default::default() };
+        let batch = requests::batch(EARLY_MS, None, Some(&[7; BATCH_BYTES]));
+        let request = requests::produce(topic, index, batch, 5_000);
 
         let deadline = self.cluster.now + 20 * SECOND;
         let mut leader = 0;
@@ -403,13 +367,7 @@ impl Run {
     }
 
     fn set_rate(&mut self, rate: &str) -> Checked {
-        let value = Some(rate.to_owned());
-        let resources = vec![AlterConfigsResource {
-            resource_type: ResourceType::Broker.id(),
-            resource_name: String::new(),
-            configs: vec![AlterableConfig { name: RATE.to_owned(), config_operation: 0, value }],
-        }];
-        let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        let request = requests::alter_configs(ResourceType::Broker, "", &[(RATE, rate)]);
         self.call_node(0, &request, 1).map(drop)
     }
 }

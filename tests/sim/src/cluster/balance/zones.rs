@@ -14,7 +14,7 @@ use millrace_replication::control::Voter;
 use super::{BUSY_PARTITIONS, Checked, Run};
 use crate::cluster::controller::{self, TOPIC};
 use crate::cluster::node::{Node, id_of};
-use crate::cluster::script::Script;
+use crate::cluster::script::Script as _;
 use crate::cluster::terms::{Control, Scenario};
 use crate::cluster::{MS, Parameters, REPLICAS};
 use crate::moves;

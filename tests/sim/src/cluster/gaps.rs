@@ -9,17 +9,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use millrace_engine::segment::file_name;
-use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, BatchView, Offset, OpenBatch};
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_engine::{BatchIter, BatchView, Offset, OpenBatch};
 
 use super::node::{Node, id_of, leader_index};
-use super::script::Script as _;
+use super::script::{Script, Target};
 use super::terms::Scenario;
 use super::{Cluster, Parameters, Plant, REPLICAS, SECOND};
+use crate::requests;
 use crate::{compression, moves};
 
 const TOPIC: &str = "gaps";
@@ -117,30 +113,30 @@ pub fn play(
     run.cluster.pause(if fault == Fault::RemovedNewStart { 200 } else { 5_000 })?;
 
     let injected = run.inject(fault, is_compacted);
-    let result = injected.and_then(|()| run.until("all replicas are complete", Run::is_complete));
+    let result = injected.and_then(|()| {
+        run.until("all replicas are complete", |run| Ok(run.is_complete()?.then_some(())))
+    });
 
     let counters = run.cluster.nodes.iter().flat_map(Node::counters);
     let rebuilds = counters.map(|counters| counters.replica_rebuilds.get()).sum();
     run.cluster.finish(result.err(), report).violation.map_or(Ok(rebuilds), Err)
 }
 
-impl Run {
-    fn until(
-        &mut self,
-        goal: &str,
-        mut is_reached: impl FnMut(&mut Self) -> Result<bool, String>,
-    ) -> Result<(), String> {
-        let deadline = self.cluster.now + 50 * SECOND;
-        while !is_reached(self)? {
-            if self.cluster.now > deadline {
-                let partition = self.cluster.image().partition(TOPIC, 0);
-                return Err(format!("it is never true that {goal}: {partition:?}"));
-            }
-            self.cluster.pause(100)?;
-        }
-        Ok(())
+impl Script for Run {
+    fn cluster(&mut self) -> &mut Cluster {
+        &mut self.cluster
     }
 
+    fn pause(&mut self, ms: u64) -> Result<(), String> {
+        self.cluster.pause(ms)
+    }
+
+    fn may_retry(waited_ns: u64, _: u64) -> bool {
+        waited_ns < 50 * SECOND
+    }
+}
+
+impl Run {
     fn leader(&self) -> usize {
         leader_index(self.cluster.image(), TOPIC, 0).unwrap_or(0)
     }
@@ -156,41 +152,20 @@ impl Run {
             ("min.cleanable.dirty.ratio", "0.01"),
             ("retention.ms", "-1"),
         ];
-        let configs = settings.map(|(name, value)| CreatableTopicConfig {
-            name: name.to_owned(),
-            value: Some(value.to_owned()),
-        });
-        let topic = CreatableTopic {
-            name: TOPIC.to_owned(),
-            num_partitions: 1,
-            replication_factor: 3,
-            configs: configs.into(),
-            ..CreatableTopic::default()
-        };
-
-        let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+        let request = requests::create_topic(requests::topic(TOPIC, 1, 3, &settings));
         self.cluster.call_node(0, &request, 5)?;
         self.cluster.run(SECOND)
     }
 
     /// Writes a value or a tombstone until it is acknowledged, and updates the expected state.
     fn write(&mut self, key: u8, value: Option<u8>) -> Result<(), String> {
-        let mut batch = BatchBuilder::new(BatchSpec::default());
-        batch.append(1, Some(&[key]), value.as_ref().map(std::slice::from_ref), &[]);
-        let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
-        let topic_data =
-            vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
-        let request =
-            ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 5_000, topic_data };
+        let batch = requests::batch(1, Some(&[key]), value.as_ref().map(std::slice::from_ref));
+        let request = requests::produce(TOPIC, 0, batch, 5_000);
 
         apply(&mut self.expected, key, value);
-        self.until("a write succeeds", |run| {
-            let response = run.cluster.call_node(run.leader(), &request, 9)?;
-            let Some(response) = response else { return Ok(false) };
-            let result = &response.responses[0].partition_responses[0];
-            run.end = result.base_offset + 1;
-            Ok(result.error_code == 0)
-        })
+        let response = self.execute(Target::Leader(TOPIC, 0), &request, 9)?;
+        self.end = response.responses[0].partition_responses[0].base_offset + 1;
+        Ok(())
     }
 
     fn segments(&self, node: usize) -> Vec<(Offset, PathBuf)> {
@@ -303,9 +278,9 @@ impl Run {
         self.cluster.run(10 * SECOND)?;
 
         self.cluster.nodes[2].resume();
-        self.until("all logs start at the oldest remaining record", |run| {
+        self.wait("all logs start at the oldest remaining record", |run| {
             let logs = run.cluster.nodes.iter().flat_map(|node| node.logs_of(TOPIC));
-            Ok(logs.filter(|(_, log)| log.log_start_offset() == start).count() == REPLICAS)
+            logs.filter(|(_, log)| log.log_start_offset() == start).count() == REPLICAS
         })
     }
 
@@ -382,13 +357,7 @@ impl Run {
         let mut offset = self.start;
         let mut failures = 0;
         while offset < self.end {
-            let partitions = vec![FetchPartition {
-                fetch_offset: offset,
-                partition_max_bytes: 1 << 16,
-                ..FetchPartition::default()
-            }];
-            let topic = FetchTopic { topic: TOPIC.to_owned(), partitions, ..FetchTopic::default() };
-            let request = FetchRequest { topics: vec![topic], ..FetchRequest::default() };
+            let request = requests::fetch(TOPIC, 0, offset, 1 << 16);
             let response = self.cluster.call_node(node, &request, 12)?;
             let records = response
                 .and_then(|mut response| response.responses.pop()?.partitions.pop()?.records);

@@ -1,9 +1,5 @@
 //! Interrupts a replica while it turns a compressed segment back into a `.log` file.
 
-use millrace_net::messages::alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 use millrace_world::Faults;
 
 use super::{Run, TOPIC, Table};
@@ -14,6 +10,7 @@ use crate::cluster::{Cluster, MS, Parameters, REPLICAS, SECOND};
 use crate::compression::{self, CODEC, LAG_MS};
 use crate::oracle::Contract;
 use crate::outcome::Outcome;
+use crate::requests;
 
 /// The machines with a replica. The first machine is the controller.
 const VICTIM: usize = 1;
@@ -74,7 +71,7 @@ pub fn play(
 
 impl Run {
     fn configure(&mut self, settings: &[(&str, &str)]) -> Result<(), String> {
-        self.cluster.call_node(0, &compression::alter_request(TOPIC, settings), 1).map(drop)
+        self.cluster.call_node(0, &requests::alter_topic(TOPIC, settings), 1).map(drop)
     }
 
     fn has_isr(&self, nodes: &[usize]) -> bool {
@@ -95,11 +92,8 @@ impl Run {
         self.configure(&[(CODEC, "zstd"), (LAG_MS, "0"), ("min.insync.replicas", "1")])?;
 
         let replicas = Some(vec![id_of(VICTIM).0, id_of(OTHER).0]);
-        let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
-        let topics = vec![ReassignableTopic { name: TOPIC.to_owned(), partitions }];
-        let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
-        self.cluster.call_node(0, &request, 0)?;
-        self.until("two replicas remain", |run| Ok(run.has_isr(&[VICTIM, OTHER])))?;
+        self.cluster.call_node(0, &requests::reassign(TOPIC, replicas), 0)?;
+        self.wait("two replicas remain", |run| run.has_isr(&[VICTIM, OTHER]))?;
 
         let common_end = if cause == Cause::TruncationAtBase { 4 } else { 6 };
         (0..common_end).try_for_each(|key| self.write(key, Some(0)))?;
@@ -107,8 +101,8 @@ impl Run {
             self.cluster.nodes[OTHER].kill(u64::MAX);
         }
         (common_end..14).try_for_each(|key| self.write(key, Some(0)))?;
-        self.until("three segments are compressed", |run| {
-            Ok(compression::compressed_name(&run.segments(VICTIM)[2].1).is_some())
+        self.wait("three segments are compressed", |run| {
+            compression::compressed_name(&run.segments(VICTIM)[2].1).is_some()
         })?;
 
         if cause == Cause::Repair {
@@ -124,19 +118,12 @@ impl Run {
     }
 
     fn elect_shorter_replica(&mut self) -> Result<(), String> {
-        const UNCLEAN: i8 = 1;
-
         self.configure(&[("unclean.leader.election.enable", "true")])?;
         self.cluster.nodes[VICTIM].kill(u64::MAX);
         self.cluster.nodes[OTHER].resume();
-        let request = ElectLeadersRequest {
-            election_type: UNCLEAN,
-            topic_partitions: None,
-            timeout_ms: 1_000,
-        };
         self.until("the shorter replica leads", |run| {
-            run.cluster.call_node(0, &request, 2)?;
-            Ok(run.leader() == OTHER)
+            run.cluster.call_node(0, &requests::elect_uncleanly(), 2)?;
+            Ok((run.leader() == OTHER).then_some(()))
         })?;
 
         self.write(0, Some(1))?;
@@ -188,7 +175,7 @@ impl Run {
             let is_readable =
                 run.has_isr(&[VICTIM, OTHER]) && run.read(VICTIM)?.as_ref() == Some(&run.expected);
             let log = |node: usize| run.cluster.nodes[node].log_of(TOPIC, 0);
-            Ok(is_readable && log(VICTIM) == log(OTHER))
+            Ok((is_readable && log(VICTIM) == log(OTHER)).then_some(()))
         })?;
         Ok(had_ended)
     }

@@ -4,10 +4,9 @@
 //! the same offset, so it must set its log aside instead of taking the partition back.
 
 use millrace_engine::Log;
-use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_replication::loss::Losses;
 
-use super::links::{TOPIC, produce, until};
+use super::links::{TOPIC, produce};
 use super::node::leader_index;
 use super::script::Script as _;
 use super::terms::{Control, Parameters, Scenario};
@@ -15,6 +14,7 @@ use super::tier::Checked;
 use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
 use crate::moves;
+use crate::requests;
 
 /// The machines of the replicas, in the order in which they are elected. The controller has none.
 const A: usize = 1;
@@ -96,8 +96,8 @@ impl Run {
         }
         cluster.await_health()?;
 
-        let topics = vec![assigned_topic(TOPIC, [REPLICAS])];
-        cluster.call_node(0, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
+        let topic = assigned_topic(TOPIC, [REPLICAS]);
+        cluster.call_node(0, &requests::create_topic(topic), 5)?;
         cluster.run(SECOND)?;
         produce(&mut cluster, A, b"common")?;
         cluster.run(SECOND)?;
@@ -135,26 +135,26 @@ impl Run {
 
     fn replace_leader(&mut self, leader: usize, successor: usize) -> Checked {
         self.0.nodes[leader].kill(u64::MAX);
-        until(&mut self.0, "the successor leads", |cluster| {
+        self.0.wait("the successor leads", |cluster| {
             cluster.nodes[successor].image().and_then(|image| leader_index(image, TOPIC, 0))
                 == Some(successor)
         })
     }
 
     fn await_commit(&mut self, leader: usize) -> Checked {
-        until(&mut self.0, "the record at offset 1 is committed", |cluster| {
+        self.0.wait("the record at offset 1 is committed", |cluster| {
             cluster.nodes[leader].logs_of(TOPIC).any(|(_, log)| log.high_watermark().0 == 2)
         })
     }
 
     fn await_isr_size(&mut self, size: usize) -> Checked {
-        until(&mut self.0, &format!("the ISR has {size} members"), |cluster| {
+        self.0.wait(&format!("the ISR has {size} members"), |cluster| {
             cluster.image().partition(TOPIC, 0).is_some_and(|state| state.isr.len() == size)
         })
     }
 
     fn await_recorded_loss(&mut self) -> Checked {
-        until(&mut self.0, "a possible loss is recorded", |cluster| {
+        self.0.wait("a possible loss is recorded", |cluster| {
             Losses::of(cluster.image(), TOPIC, 0) != Losses::default()
         })?;
         self.0.run(SECOND)
@@ -171,7 +171,7 @@ impl Run {
     /// committed record.
     fn expect_stray(&mut self, former_leader: usize) -> Checked {
         self.0.nodes[former_leader].resume();
-        until(&mut self.0, "the former leader sets its log aside", |cluster| {
+        self.0.wait("the former leader sets its log aside", |cluster| {
             let disk = cluster.nodes[former_leader].world.disk();
             !moves::entries(disk, |name| name.starts_with(TOPIC) && name.ends_with("-stray"))
                 .is_empty()

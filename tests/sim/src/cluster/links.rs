@@ -2,20 +2,18 @@
 //!
 //! Nodes run with the default timeouts. Most scenarios have four, of which the first does not vote.
 
-use millrace_engine::{BatchBuilder, BatchSpec};
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
+use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use millrace_net::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::fetch::FetchRequest;
+use millrace_net::messages::produce::ProduceRequest;
 
 use super::node::{id_of, leader_index};
-use super::script::Script;
+use super::script::Script as _;
 use super::terms::{Control, Parameters, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
 use crate::oracle::Contract;
+use crate::requests;
 
 const NODES: usize = 4;
 const OBSERVER: usize = 0;
@@ -68,28 +66,9 @@ fn limit_downloads(cluster: &mut Cluster, node: usize) {
     }
 }
 
-pub(super) fn until(
-    cluster: &mut Cluster,
-    goal: &str,
-    is_reached: impl Fn(&Cluster) -> bool,
-) -> Result<(), String> {
-    let deadline = cluster.now + 90 * SECOND;
-    while !is_reached(cluster) {
-        if cluster.now > deadline {
-            return Err(format!("it is never true that {goal}"));
-        }
-        cluster.pause(100)?;
-    }
-    Ok(())
-}
-
 pub(super) fn produce(cluster: &mut Cluster, leader: usize, value: &[u8]) -> Result<(), String> {
-    let mut batch = BatchBuilder::new(BatchSpec::default());
-    batch.append(1, None, Some(value), &[]);
-    let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
-    let topic_data =
-        vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
-    let request = ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 5_000, topic_data };
+    let batch = requests::batch(1, None, Some(value));
+    let request = ProduceRequest { acks: 1, ..requests::produce(TOPIC, 0, batch, 5_000) };
     cluster.call_node(leader, &request, 9).map(drop)
 }
 
@@ -144,13 +123,13 @@ fn replicate_despite(
     fault: impl FnOnce(&mut Cluster),
 ) -> Result<(), String> {
     let leader = usize::from(victim == 0);
-    let topics = vec![assigned_topic(TOPIC, [[leader, victim]])];
-    cluster.call_node(leader, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
+    let topic = assigned_topic(TOPIC, [[leader, victim]]);
+    cluster.call_node(leader, &requests::create_topic(topic), 5)?;
     cluster.run(SECOND)?;
     fault(&mut cluster);
 
     produce(&mut cluster, leader, &vec![7; 10 * THIN_BYTES_PER_SECOND])?;
-    until(&mut cluster, "the follower has the batch", |cluster| {
+    cluster.wait("the follower has the batch", |cluster| {
         cluster.nodes[victim].logs_of(TOPIC).any(|(_, log)| log.size_bytes() > 0)
     })
 }
@@ -162,19 +141,17 @@ pub fn metadata_on_thin_link(seed: u64) -> Result<(), String> {
 
     let other = usize::from(victim == 0);
     let replicas: Vec<_> = (0..3_000).map(|partition| format!("{partition}:1")).collect();
-    let config = CreatableTopicConfig {
-        name: "leader.replication.throttled.replicas".to_owned(),
-        value: Some(replicas.join(",")),
-    };
+    let configs =
+        requests::topic_configs(&[("leader.replication.throttled.replicas", &*replicas.join(","))]);
     let topics = (0..10).map(|number| CreatableTopic {
-        configs: vec![config.clone()],
+        configs: configs.clone(),
         ..assigned_topic(&format!("{TOPIC}{number}"), [[other]])
     });
     let request = CreateTopicsRequest { topics: topics.collect(), ..Default::default() };
     cluster.call_node(other, &request, 4)?;
 
     let last = format!("{TOPIC}9");
-    until(&mut cluster, "the node has the topics", |cluster| {
+    cluster.wait("the node has the topics", |cluster| {
         cluster.nodes[victim].image().is_some_and(|image| image.topic(&last).is_some())
     })
 }
@@ -184,7 +161,7 @@ pub fn slow_setup(seed: u64) -> Result<(), String> {
     let mut cluster = new_cluster(seed);
     set_round_trip(&mut cluster, OBSERVER, 3_200 * MS);
 
-    until(&mut cluster, "the broker has metadata", |cluster| {
+    cluster.wait("the broker has metadata", |cluster| {
         cluster.nodes[OBSERVER].image().is_some_and(|image| image.offset() > 0)
     })
 }
@@ -199,17 +176,16 @@ pub fn late_fetch(seed: u64) -> Result<(), String> {
         node.adjust_setup = |setup| setup.replicas.lag_ms_max = 30_000;
     }
     cluster.await_health()?;
-    let topics = vec![assigned_topic(TOPIC, [[LEADER, FOLLOWER, OBSERVER]])];
-    cluster.call_node(LEADER, &CreateTopicsRequest { topics, ..Default::default() }, 5)?;
+    let topic = assigned_topic(TOPIC, [[LEADER, FOLLOWER, OBSERVER]]);
+    cluster.call_node(LEADER, &requests::create_topic(topic), 5)?;
     cluster.run(SECOND)?;
 
     cluster.nodes[OBSERVER].pause_until(cluster.now + 2 * SECOND);
     produce(&mut cluster, LEADER, b"line")?;
     cluster.pause(1_500)?;
 
-    let partitions = vec![FetchPartition { partition_max_bytes: 1_000, ..Default::default() }];
-    let topics = vec![FetchTopic { topic: TOPIC.to_owned(), partitions, ..Default::default() }];
-    let outdated = FetchRequest { replica_id: id_of(FOLLOWER).0, topics, ..Default::default() };
+    let outdated =
+        FetchRequest { replica_id: id_of(FOLLOWER).0, ..requests::fetch(TOPIC, 0, 0, 1_000) };
     cluster.call_node(LEADER, &outdated, 12)?;
 
     cluster.run(2 * SECOND)?;
@@ -237,21 +213,19 @@ pub fn late_report_of_a_loss(seed: u64) -> Result<(), String> {
     cluster.await_health()?;
 
     let mut topic = assigned_topic(TOPIC, [[COMPLETE, STALE]]);
-    let name = "min.insync.replicas".to_owned();
-    topic.configs.push(CreatableTopicConfig { name, value: Some("1".to_owned()) });
-    let creation = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-    cluster.call_node(CONTROLLER, &creation, 5)?;
+    topic.configs = requests::topic_configs(&[("min.insync.replicas", "1")]);
+    cluster.call_node(CONTROLLER, &requests::create_topic(topic), 5)?;
     cluster.run(SECOND)?;
 
     let never = cluster.now + 3_600 * SECOND;
     cluster.nodes[STALE].kill(never);
     produce(&mut cluster, COMPLETE, b"committed")?;
-    until(&mut cluster, "the record is committed", |cluster| has_committed(cluster, COMPLETE))?;
+    cluster.wait("the record is committed", |cluster| has_committed(cluster, COMPLETE))?;
 
     cluster.nodes[COMPLETE].kill(never);
     cluster.nodes[COMPLETE].erase_disk(|name| !name.ends_with("checkpoint"));
     cluster.nodes[STALE].resume();
-    until(&mut cluster, "only the stale replica can lead", |cluster| {
+    cluster.wait("only the stale replica can lead", |cluster| {
         cluster.nodes[STALE].is_serving() && leader_index(cluster.image(), TOPIC, 0).is_none()
     })?;
     cluster.run(SECOND)?;
@@ -262,12 +236,12 @@ pub fn late_report_of_a_loss(seed: u64) -> Result<(), String> {
     let topic_partitions = Some(vec![partitions]);
     let election = ElectLeadersRequest { election_type: 1, topic_partitions, timeout_ms: 100 };
     cluster.call_node(CONTROLLER, &election, 2)?;
-    until(&mut cluster, "the stale replica leads", |cluster| {
+    cluster.wait("the stale replica leads", |cluster| {
         leader_index(cluster.image(), TOPIC, 0) == Some(STALE)
     })?;
 
     cluster.nodes[COMPLETE].resume();
-    until(&mut cluster, "both replicas have the record", |cluster| {
+    cluster.wait("both replicas have the record", |cluster| {
         has_committed(cluster, COMPLETE) && has_committed(cluster, STALE)
     })
 }

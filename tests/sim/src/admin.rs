@@ -4,12 +4,8 @@
 use std::collections::VecDeque;
 
 use millrace_net::messages::api_versions::ApiVersionsRequest;
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
+use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use millrace_net::messages::delete_records::DeleteRecordsRequest;
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
@@ -19,6 +15,7 @@ use millrace_world::{Rng, World};
 use crate::consumer::{EARLIEST, LATEST, list_offsets, listed_offset};
 use crate::link::{Link, error_of};
 use crate::oracle::{Contract, Oracle, TopicPartition};
+use crate::requests;
 
 /// A topic to create.
 #[derive(Clone, Debug)]
@@ -211,11 +208,7 @@ impl Admin {
             Task::Delete(topic) => {
                 let topic = &mut oracle.topics[*topic];
                 topic.is_being_deleted = true;
-                let request = DeleteTopicsRequest {
-                    topic_names: vec![topic.name.clone()],
-                    timeout_ms: 10_000,
-                    ..DeleteTopicsRequest::default()
-                };
+                let request = requests::delete_topic(&topic.name, 10_000);
                 link.send(world, &request, 5);
             }
             Task::DeleteRecords(tp, offset) => {
@@ -365,18 +358,12 @@ fn is_transient(error: ErrorCode) -> bool {
 }
 
 fn create_request(spec: &TopicSpec) -> CreateTopicsRequest {
-    let config = |(name, value): &(String, String)| CreatableTopicConfig {
-        name: name.clone(),
-        value: Some(value.clone()),
-    };
+    let partitions = i32::try_from(spec.partitions).expect("few partitions");
     let topic = CreatableTopic {
-        name: spec.name.clone(),
-        num_partitions: i32::try_from(spec.partitions).expect("few partitions"),
-        replication_factor: 1,
-        configs: spec.configs.iter().map(config).collect(),
-        ..CreatableTopic::default()
+        configs: requests::topic_configs(&spec.configs),
+        ..requests::topic(&spec.name, partitions, 1, &[])
     };
-    CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false }
+    CreateTopicsRequest { timeout_ms: 10_000, ..requests::create_topic(topic) }
 }
 
 fn metadata_request(name: Option<&str>) -> MetadataRequest {
@@ -396,12 +383,8 @@ fn delete_records_request(
     tp: TopicPartition,
     offset: i64,
 ) -> DeleteRecordsRequest {
-    let partition_index = i32::try_from(tp.partition).expect("few partitions");
-    let topic = DeleteRecordsTopic {
-        name: oracle.topics[tp.topic].name.clone(),
-        partitions: vec![DeleteRecordsPartition { partition_index, offset }],
-    };
-    DeleteRecordsRequest { topics: vec![topic], timeout_ms: 10_000 }
+    let index = i32::try_from(tp.partition).expect("few partitions");
+    requests::delete_records(&oracle.topics[tp.topic].name, index, offset, 10_000)
 }
 
 /// Adds a created topic to the oracle and returns its index, or `None` if it is not visible yet.

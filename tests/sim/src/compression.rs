@@ -10,10 +10,6 @@ use millrace_blocks::table::Table;
 use millrace_blocks::{CompressedName, block};
 use millrace_engine::Offset;
 use millrace_engine::segment::{LOG_SUFFIX, parse_file_name};
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use millrace_replication::ResourceType;
 use millrace_world::Disk;
 
 pub use monitor::{Counts, Monitor};
@@ -33,21 +29,6 @@ pub const fn is_enabled(seed: u64) -> bool {
 /// Returns the seeds that compress segments, in order.
 pub fn seeds() -> impl Iterator<Item = u64> {
     (0..u64::MAX).filter(|seed| is_enabled(*seed))
-}
-
-/// Returns the request that changes settings of a topic.
-pub fn alter_request(topic: &str, settings: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
-    let configs = settings.iter().map(|&(name, value)| AlterableConfig {
-        name: name.to_owned(),
-        config_operation: 0,
-        value: Some(value.to_owned()),
-    });
-    let resources = vec![AlterConfigsResource {
-        resource_type: ResourceType::Topic.id(),
-        resource_name: topic.to_owned(),
-        configs: configs.collect(),
-    }];
-    IncrementalAlterConfigsRequest { resources, validate_only: false }
 }
 
 /// Returns the file of each segment of a partition. Of two forms, it returns the `.log` file.

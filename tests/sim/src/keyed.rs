@@ -16,18 +16,15 @@ use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, Codec, OpenBatch};
 use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use millrace_net::messages::fetch::{FetchRequest, PartitionData};
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
-use millrace_net::messages::produce::{
-    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
-};
+use millrace_net::messages::produce::{PartitionProduceResponse, ProduceRequest};
 use millrace_world::{Rng, World};
 
 use crate::link::{Link, error_of};
 use crate::plan::{DURABILITY, MS, has_default_durability};
+use crate::requests;
 
 /// The topic's name.
 const TOPIC: &str = "keyed";
@@ -236,29 +233,16 @@ impl Keyed {
     /// Sends the next request: CreateTopics, InitProducerId, and then writes with occasional reads.
     fn request<M>(&mut self, world: &mut World<M>, link: &mut Link) -> Call {
         if !self.has_topic {
-            let config = |(name, value): &(String, String)| CreatableTopicConfig {
-                name: name.clone(),
-                value: Some(value.clone()),
-            };
-            let topic = CreatableTopic {
-                name: TOPIC.to_owned(),
-                num_partitions: 1,
-                replication_factor: 1,
-                configs: self.profile.configs.iter().map(config).collect(),
-                ..CreatableTopic::default()
-            };
-            let topics = vec![topic];
-            let request = CreateTopicsRequest { topics, timeout_ms: 10_000, validate_only: false };
+            let configs = requests::topic_configs(&self.profile.configs);
+            let topic = CreatableTopic { configs, ..requests::topic(TOPIC, 1, 1, &[]) };
+            let request =
+                CreateTopicsRequest { timeout_ms: 10_000, ..requests::create_topic(topic) };
             link.send(world, &request, 5);
             return Call::Create;
         }
 
         if self.identity.is_none() {
-            let request = InitProducerIdRequest {
-                transactional_id: None,
-                transaction_timeout_ms: 60_000,
-                ..InitProducerIdRequest::default()
-            };
+            let request = requests::init_producer_id();
             link.send(world, &request, 4);
             return Call::Identity;
         }
@@ -267,35 +251,15 @@ impl Keyed {
             self.current.is_none() && (self.is_draining || self.rng.chance_per_mille(60));
         if self.reading.is_some() || wants_reading {
             let reading = self.reading.get_or_insert_default();
-            let part = FetchPartition {
-                partition: 0,
-                fetch_offset: reading.next,
-                partition_max_bytes: FETCH_BYTES,
-                ..FetchPartition::default()
-            };
-            let topic = TOPIC.to_owned();
-            let topic = FetchTopic { topic, partitions: vec![part], ..FetchTopic::default() };
             let request = FetchRequest {
                 max_bytes: FETCH_BYTES,
-                session_epoch: -1,
-                topics: vec![topic],
-                ..FetchRequest::default()
+                ..requests::fetch(TOPIC, 0, reading.next, FETCH_BYTES)
             };
             link.send(world, &request, 11);
             return Call::Fetch;
         }
 
-        let bytes = self.batch();
-        let partition_data = vec![PartitionProduceData { index: 0, records: Some(bytes) }];
-        let name = TOPIC.to_owned();
-        let data = TopicProduceData { name, partition_data, ..TopicProduceData::default() };
-        let request = ProduceRequest {
-            acks: -1,
-            timeout_ms: 30_000,
-            topic_data: vec![data],
-            ..ProduceRequest::default()
-        };
-        link.send(world, &request, 9);
+        link.send(world, &requests::produce(TOPIC, 0, self.batch(), 30_000), 9);
         Call::Produce
     }
 

@@ -22,6 +22,7 @@ use crate::link::{Link, error_of};
 use crate::oracle::{Contract, Guarantee, Oracle, TopicPartition};
 use crate::plan::Plant;
 use crate::record::{self, RecordId};
+use crate::requests;
 
 /// The timestamp of all records is a day before the run starts, so that no clock jump puts it too
 /// far into the future.
@@ -254,11 +255,7 @@ impl Producer {
 
     fn request_identity<M>(&mut self, world: &mut World<M>) {
         let Some(link) = &mut self.link else { return };
-        let request = InitProducerIdRequest {
-            transactional_id: None,
-            transaction_timeout_ms: 60_000,
-            ..InitProducerIdRequest::default()
-        };
+        let request = requests::init_producer_id();
         link.send(world, &request, 4);
         self.in_flight.push_back(InFlight::InitProducerId);
     }

@@ -14,6 +14,7 @@ use crate::oracle::{Oracle, TopicPartition};
 use crate::outcome::Outcome;
 use crate::plan::{self, Event, MS, Plan, Plant};
 use crate::producer::Producer;
+use crate::requests;
 use crate::transactional::{History, LEDGER_TOPIC, Transactional};
 
 /// How long the clients may go without progress after the faults have ended.
@@ -657,7 +658,7 @@ impl Run {
             }
 
             let world = &mut self.machine.world;
-            Link::connect(world).send(world, &compression::alter_request(topic, &settings), 1);
+            Link::connect(world).send(world, &requests::alter_topic(topic, &settings), 1);
         }
     }
 

@@ -11,21 +11,18 @@ use millrace_net::messages::alter_client_quotas::{
 };
 use millrace_net::messages::create_acls::{AclCreation, CreateAclsRequest};
 use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
+use millrace_net::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use millrace_replication::visits;
 use millrace_sim::cluster::cost::MeasuredCluster;
+use millrace_sim::requests;
 
 /// The number of topics, ACLs and quotas in large metadata.
 const LARGE: usize = 2_000;
@@ -48,32 +45,16 @@ fn name(number: usize) -> String {
 }
 
 fn create_topics(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
-    let config =
-        CreatableTopicConfig { name: "retention.ms".to_owned(), value: Some("-1".to_owned()) };
-    let topics = numbers.map(|number| CreatableTopic {
-        name: name(number),
-        num_partitions: 1,
-        replication_factor: -1,
-        configs: vec![config.clone()],
-        ..Default::default()
-    });
-
+    let topics =
+        numbers.map(|number| requests::topic(&name(number), 1, -1, &[("retention.ms", "-1")]));
     let request = CreateTopicsRequest { topics: topics.collect(), ..Default::default() };
     assert!(cluster.call(&request, 4).topics.iter().all(|topic| topic.error_code == 0));
 }
 
 fn alter_topics(cluster: &mut MeasuredCluster, numbers: Range<usize>) {
-    let config = AlterableConfig {
-        name: "min.insync.replicas".to_owned(),
-        config_operation: 0,
-        value: Some("1".to_owned()),
-    };
-    let resources = numbers.map(|number| AlterConfigsResource {
-        resource_type: TOPIC_RESOURCE,
-        resource_name: name(number),
-        configs: vec![config.clone()],
+    let resources = numbers.flat_map(|number| {
+        requests::alter_topic(&name(number), &[("min.insync.replicas", "1")]).resources
     });
-
     let request =
         IncrementalAlterConfigsRequest { resources: resources.collect(), validate_only: false };
     assert!(cluster.call(&request, 1).responses.iter().all(|result| result.error_code == 0));

@@ -34,6 +34,7 @@ use self::scripts::Step;
 use self::session::{Session, Template};
 use self::values::{NUMBERS, boundary_text, mutate, pick};
 use super::node::{Node, PORT, id_of};
+use super::script::Script as _;
 use super::terms::{Control, Scenario};
 use super::tier::Checked;
 use super::{Cluster, HEALING_NS, MS, Parameters, Plant, SECOND};
@@ -396,15 +397,9 @@ impl Cluster {
 
     /// Waits until all nodes serve clients.
     pub(super) fn wait_for_nodes(&mut self) -> Checked {
-        let deadline = self.now + HEALING_NS;
-        while !self.nodes.iter().all(Node::is_serving)
-            || self.image().live_brokers().count() < self.terms.nodes
-        {
-            if self.now > deadline {
-                return Err("a node does not serve".to_owned());
-            }
-            self.run(100 * MS)?;
-        }
-        Ok(())
+        self.wait("all nodes serve", |cluster| {
+            cluster.nodes.iter().all(Node::is_serving)
+                && cluster.image().live_brokers().count() >= cluster.terms.nodes
+        })
     }
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use millrace_io::ShardId;
 use millrace_net::Request;
-use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_replication::{Image, Principal};
 use millrace_shard::Shard;
 use millrace_shard::metrics::counters::Counters;
@@ -16,11 +15,12 @@ use millrace_world::DiskStall;
 
 pub use self::load::{Cost, Shape};
 use super::node::Node;
-use super::script::Script;
+use super::script::Script as _;
 use super::terms::{Control, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, HEALING_NS, MS, Parameters};
 use crate::plan::many_shards;
+use crate::requests;
 
 /// A function that runs one turn of a shard and measures it.
 pub type Measure = fn(&mut dyn FnMut());
@@ -129,8 +129,7 @@ impl MeasuredCluster {
 
     /// Creates a topic from the nodes of each partition, and waits until its replicas have started.
     pub fn create_assigned_topic(&mut self, name: &str, nodes: impl Iterator<Item = Vec<usize>>) {
-        let topic = assigned_topic(name, nodes);
-        let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+        let request = requests::create_topic(assigned_topic(name, nodes));
         assert_eq!(self.call(&request, 4).topics[0].error_code, 0);
         self.pause(2_000);
     }

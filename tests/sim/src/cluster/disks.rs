@@ -2,14 +2,14 @@
 //!
 //! A voter keeps its metadata log, as if that were on a disk of its own: the quorum's safety depends on it.
 
-use millrace_net::messages::elect_leaders::ElectLeadersRequest;
 use millrace_replication::BrokerId;
 use millrace_replication::image::Partition;
 
 use super::node::id_of;
-use super::script::Script;
+use super::script::Script as _;
 use super::terms::Control;
 use super::{Cluster, MS, SECOND};
+use crate::requests;
 
 /// The time in which followers learn the high watermark and every node checkpoints it.
 const CHECKPOINTED_NS: u64 = 3 * SECOND;
@@ -85,13 +85,7 @@ impl Cluster {
             partition.leader == BrokerId::NONE && partition.isr == [id_of(index)]
         };
         if self.image().topics().flat_map(|topic| topic.partitions()).any(is_offline) {
-            const UNCLEAN: i8 = 1;
-            let request = ElectLeadersRequest {
-                election_type: UNCLEAN,
-                topic_partitions: None,
-                timeout_ms: 1_000,
-            };
-            self.call_node(0, &request, 2)?;
+            self.call_node(0, &requests::elect_uncleanly(), 2)?;
             self.nodes[index].stop();
         }
         Ok(())

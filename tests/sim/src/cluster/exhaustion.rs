@@ -1,7 +1,6 @@
 //! Clients exhaust the file descriptors of a cluster, first with partitions and then with
 //! connections. Writes must succeed, and a restarted node must rejoin.
 
-use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_io::ListenerId;
 use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -11,6 +10,7 @@ use super::script::Script as _;
 use super::terms::{Control, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, Parameters, Plant, SECOND, controller};
+use crate::requests;
 
 /// Each node's `RLIMIT_NOFILE`. There are more partitions, and more clients.
 const DESCRIPTORS: usize = 160;
@@ -50,10 +50,7 @@ fn create_topic(cluster: &mut Cluster, leader: usize) -> Result<(), String> {
 }
 
 fn write_to_all_partitions(cluster: &mut Cluster, leader: usize) -> Result<(), String> {
-    let mut batch = BatchBuilder::new(BatchSpec::default());
-    batch.append(0, None, Some(b"value"), &[]);
-    let batch = batch.build().expect("there is no codec");
-
+    let batch = requests::batch(0, None, Some(b"value"));
     let partitions =
         (0..PARTITIONS).map(|index| PartitionProduceData { index, records: Some(batch.clone()) });
     let topic = TopicProduceData {

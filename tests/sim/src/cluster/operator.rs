@@ -4,13 +4,7 @@
 use bytes::Bytes;
 use millrace_net::Request;
 use millrace_net::header::{read_response, request_frame};
-use millrace_net::messages::alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::elect_leaders::ElectLeadersRequest;
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use millrace_replication::Image;
 use millrace_replication::controller::{ELR_VERSION, KRAFT_VERSION};
@@ -20,6 +14,7 @@ use millrace_world::Rng;
 use super::Parameters;
 use super::controller::{PARTITIONS, TOPIC};
 use super::node::id_of;
+use crate::requests;
 use crate::{compression, moves};
 
 /// The kind of a request in flight.
@@ -52,12 +47,12 @@ impl Operator {
             if terms.is_legacy && image.feature_level(ELR_VERSION) > 0 {
                 return (Operation::Other, set_feature(ELR_VERSION, 0));
             }
-            return create(terms, TOPIC.to_owned(), PARTITIONS);
+            return create(terms, TOPIC, PARTITIONS);
         }
 
         if terms.has_compression() && rng.chance_per_mille(200) {
             let codec = if rng.chance_per_mille(700) { "zstd" } else { "none" };
-            let request = compression::alter_request(TOPIC, &[(compression::CODEC, codec)]);
+            let request = requests::alter_topic(TOPIC, &[(compression::CODEC, codec)]);
             return (Operation::Other, frame(&request));
         }
         if terms.has_moves && rng.chance_per_mille(950) {
@@ -69,8 +64,8 @@ impl Operator {
         }
 
         let frame = match rng.below(5) {
-            0 => return create(terms, format!("more-{}", rng.below(2)), 1),
-            1 => frame(&ElectLeadersRequest { topic_partitions: None, ..Default::default() }),
+            0 => return create(terms, &format!("more-{}", rng.below(2)), 1),
+            1 => frame(&requests::elect_preferred()),
             2 => set_feature([ELR_VERSION, KRAFT_VERSION][rng.index(2)], 1),
             _ => {
                 let first = rng.index(brokers);
@@ -79,9 +74,7 @@ impl Operator {
                 // A request without replicas cancels the reassignment.
                 let replicas =
                     if rng.chance_per_mille(850) { Some(replicas.collect()) } else { None };
-                let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
-                let topics = vec![ReassignableTopic { name: TOPIC.to_owned(), partitions }];
-                frame(&AlterPartitionReassignmentsRequest { topics, ..Default::default() })
+                frame(&requests::reassign(TOPIC, replicas))
             }
         };
         (Operation::Other, frame)
@@ -133,22 +126,11 @@ fn set_feature(name: &str, max_version_level: i16) -> Vec<u8> {
     frame(&UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() })
 }
 
-fn create(terms: Parameters, name: String, num_partitions: i32) -> (Operation, Vec<u8>) {
-    let config = |(name, value): (&str, &str)| CreatableTopicConfig {
-        name: name.to_owned(),
-        value: Some(value.to_owned()),
-    };
-    let topic = CreatableTopic {
-        name,
-        num_partitions,
-        replication_factor: i16::try_from(terms.replicas()).expect("few"),
-        configs: terms.topic_configs().map(config).collect(),
-        ..CreatableTopic::default()
-    };
-    (
-        Operation::CreateTopic,
-        frame(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }),
-    )
+fn create(terms: Parameters, name: &str, num_partitions: i32) -> (Operation, Vec<u8>) {
+    let replicas = i16::try_from(terms.replicas()).expect("few");
+    let settings: Vec<_> = terms.topic_configs().collect();
+    let topic = requests::topic(name, num_partitions, replicas, &settings);
+    (Operation::CreateTopic, frame(&requests::create_topic(topic)))
 }
 
 fn frame<R: Request>(request: &R) -> Vec<u8> {

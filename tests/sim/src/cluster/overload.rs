@@ -6,7 +6,6 @@
 
 mod clients;
 
-use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use millrace_shard::metrics::backpressure::Resource;
 use millrace_shard::shared::memory::Memory;
 use millrace_world::Rng;
@@ -16,6 +15,7 @@ use super::node::{Node, id_of};
 use super::script::Script as _;
 use super::{Cluster, HEALING_NS, MS, Parameters, Plant, REPLICAS, SECOND};
 use crate::link::Socket;
+use crate::requests;
 use crate::setup;
 
 const TOPIC: &str = "overload";
@@ -139,13 +139,8 @@ impl Cluster {
 
     /// Creates the topic, and returns its leader once all replicas are open.
     fn create_overloaded_topic(&mut self) -> Result<usize, String> {
-        let topic = CreatableTopic {
-            name: TOPIC.to_owned(),
-            num_partitions: 1,
-            replication_factor: i16::try_from(REPLICAS).expect("there are few replicas"),
-            ..CreatableTopic::default()
-        };
-        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        let replicas = i16::try_from(REPLICAS).expect("there are few replicas");
+        let request = requests::create_topic(requests::topic(TOPIC, 1, replicas, &[]));
 
         for _ in 0..10 {
             self.call_node(0, &request, 5)?;

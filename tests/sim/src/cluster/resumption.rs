@@ -2,18 +2,14 @@
 
 use millrace_engine::{BatchBuilder, BatchSpec, ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::list_groups::ListGroupsRequest;
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_world::DiskStall;
 
 use super::node::{id_of, leader_index};
 use super::script::Script as _;
 use super::terms::{Control, Scenario};
 use super::{Cluster, MS, Parameters, REPLICAS, SECOND};
+use crate::requests;
 use crate::setup::LOG_DIR;
 
 const TOPIC: &str = "resumed";
@@ -33,19 +29,8 @@ impl Run {
         cluster.nodes.iter_mut().for_each(|node| node.has_default_timeouts = true);
         cluster.await_health()?;
 
-        let name = "min.insync.replicas".to_owned();
-        let topic = CreatableTopic {
-            name: TOPIC.to_owned(),
-            num_partitions: 1,
-            replication_factor: 3,
-            configs: vec![CreatableTopicConfig { name, value: Some("2".to_owned()) }],
-            ..CreatableTopic::default()
-        };
-        cluster.call_node(
-            0,
-            &CreateTopicsRequest { topics: vec![topic], ..Default::default() },
-            5,
-        )?;
+        let topic = requests::topic(TOPIC, 1, 3, &[("min.insync.replicas", "2")]);
+        cluster.call_node(0, &requests::create_topic(topic), 5)?;
         cluster.run(5 * SECOND)?;
         Ok(Self(cluster))
     }
@@ -60,11 +45,8 @@ impl Run {
         let producer = ProducerStamp { id: ProducerId(7), epoch: 0, base_sequence };
         let mut batch = BatchBuilder::new(BatchSpec { producer, ..BatchSpec::default() });
         batch.append(self.0.nodes[0].world.now().wall.0, None, Some(b"value"), &[]);
-        let partition_data = vec![PartitionProduceData { index: 0, records: batch.build().ok() }];
-        let topic_data =
-            vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
         let request =
-            ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 500, topic_data };
+            requests::produce(TOPIC, 0, batch.build().expect("it is not compressed"), 500);
 
         let deadline = self.0.now + ms * MS;
         loop {
@@ -146,7 +128,7 @@ impl Run {
     }
 
     fn create_offsets_topic(&mut self) -> Result<(), String> {
-        let request = FindCoordinatorRequest { key: "group".to_owned(), ..Default::default() };
+        let request = requests::find_coordinator(requests::GROUP_KEY, "group");
         self.0.call_node(0, &request, 2)?;
         self.0.run(2 * SECOND)
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use millrace_engine::{BatchBuilder, BatchSpec};
+
+use crate::requests;
 
 /// The lines of one partition. A line's key is its number, and it is never sent again.
 #[derive(Debug, Default)]
@@ -20,9 +21,7 @@ impl Shipper {
     /// Returns the next line's number and batch.
     pub(super) fn next_line(&mut self, timestamp: i64) -> (u64, Bytes) {
         self.sent += 1;
-        let mut builder = BatchBuilder::new(BatchSpec::default());
-        builder.append(timestamp, Some(&self.sent.to_be_bytes()), Some(b"line"), &[]);
-        (self.sent, builder.build().expect("it has no codec"))
+        (self.sent, requests::batch(timestamp, Some(&self.sent.to_be_bytes()), Some(b"line")))
     }
 
     /// Checks that a line has not overtaken an earlier one of its connection.

@@ -8,7 +8,6 @@
 //! - While shard 0 runs, the node keeps the partition of which it has the only replica.
 
 use millrace_io::ShardId;
-use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_quorum::RoleName;
 use millrace_shard::setup::Setup;
 use millrace_world::DiskStall;
@@ -20,6 +19,7 @@ use super::terms::{Control, Parameters, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
 use crate::moves::LOG_DIRS;
+use crate::requests;
 
 const HANDOVER_NS: u64 = 15 * SECOND;
 /// How long the rules are checked after that.
@@ -157,7 +157,6 @@ impl Cluster {
 
     fn create_unreplicated_topic(&mut self, index: usize) -> Result<(), String> {
         let topic = assigned_topic(UNREPLICATED_TOPIC, [[index]]);
-        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        self.call_node(0, &request, 5).map(drop)
+        self.call_node(0, &requests::create_topic(topic), 5).map(drop)
     }
 }

@@ -9,19 +9,18 @@ use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchSpec, ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
 use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::produce::ProduceRequest;
 use millrace_wire::Uuid;
 use millrace_world::{Rng, World};
 
 use super::ledger::TopicPartition;
 use crate::link::{Link, error_of};
 use crate::plan::MS;
+use crate::requests;
 
 /// The timestamp of all records. It is in the past even after the wall clock is set back.
 const TIMESTAMP_MS: i64 = 1_767_139_200_000;
@@ -197,11 +196,7 @@ impl Writer {
         }
 
         let Some((id, epoch)) = self.identity else {
-            let request = InitProducerIdRequest {
-                transactional_id: None,
-                transaction_timeout_ms: 60_000,
-                ..InitProducerIdRequest::default()
-            };
+            let request = requests::init_producer_id();
             link.send(world, &request, 4);
             return Some(Call::Identity);
         };
@@ -212,15 +207,8 @@ impl Writer {
         let batch = self.current.clone()?;
 
         let index = i32::try_from(batch.tp.partition).expect("few partitions");
-        let data = PartitionProduceData { index, records: Some(batch.bytes.clone()) };
-        let name = topics[batch.tp.topic].name.clone();
-        let data = TopicProduceData { name, partition_data: vec![data], ..Default::default() };
-        let request = ProduceRequest {
-            acks: -1,
-            timeout_ms: 30_000,
-            topic_data: vec![data],
-            ..ProduceRequest::default()
-        };
+        let request =
+            requests::produce(&topics[batch.tp.topic].name, index, batch.bytes.clone(), 30_000);
         link.send(world, &request, 9);
         Some(Call::Produce(batch))
     }
@@ -409,19 +397,11 @@ fn send_task<M>(
 ) {
     match task {
         Task::Create(topic, count) => {
-            let config = |contract: &str| CreatableTopicConfig {
-                name: "millrace.durability".to_owned(),
-                value: Some(contract.to_owned()),
-            };
-            let topic = CreatableTopic {
-                name: topics[topic].name.clone(),
-                num_partitions: i32::try_from(count).expect("few partitions"),
-                replication_factor: 1,
-                configs: durability.map(config).into_iter().collect(),
-                ..CreatableTopic::default()
-            };
-            let topics = vec![topic];
-            let request = CreateTopicsRequest { topics, timeout_ms: 10_000, validate_only: false };
+            let partitions = i32::try_from(count).expect("few partitions");
+            let setting = durability.map(|contract| ("millrace.durability", contract));
+            let topic = requests::topic(&topics[topic].name, partitions, 1, setting.as_slice());
+            let request =
+                CreateTopicsRequest { timeout_ms: 10_000, ..requests::create_topic(topic) };
             link.send(world, &request, 7);
         }
         Task::Identify(topic, _) => {

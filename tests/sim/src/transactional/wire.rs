@@ -5,20 +5,14 @@ use std::path::PathBuf;
 use millrace_engine::{BatchBuilder, BatchFlags, BatchSpec, ProducerStamp};
 use millrace_groups::partition_of;
 use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use millrace_net::messages::fetch::FetchRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
-use millrace_net::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use millrace_net::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::list_offsets::ListOffsetsRequest;
+use millrace_net::messages::offset_commit::OffsetCommitRequest;
+use millrace_net::messages::offset_fetch::OffsetFetchRequest;
+use millrace_net::messages::produce::ProduceRequest;
 use millrace_net::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
@@ -28,6 +22,7 @@ use millrace_transactions::records::transaction_log_value::TransactionLogValue;
 use millrace_wire::Writer;
 
 use super::{Configured, Profile};
+use crate::requests;
 use crate::setup::LOG_DIR;
 
 /// The topic's name.
@@ -77,16 +72,8 @@ pub(super) fn create_topics_request(profile: &Profile) -> CreateTopicsRequest {
     let min_isr = if profile.replicas > 1 { "2" } else { "1" };
     let common = [("millrace.durability", "group-commit"), ("min.insync.replicas", min_isr)];
     let common = if profile.configured == Configured::None { &[] } else { &common[..] };
-    let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
-        name: (*name).to_owned(),
-        value: Some((*value).to_owned()),
-    };
-    let topic = |name: &str, num_partitions: i32, own: &[(&str, &str)]| CreatableTopic {
-        name: name.to_owned(),
-        num_partitions,
-        replication_factor: profile.replicas,
-        configs: common.iter().chain(own).map(config).collect(),
-        ..CreatableTopic::default()
+    let topic = |name: &str, partitions: i32, own: &[(&str, &str)]| {
+        requests::topic(name, partitions, profile.replicas, &[common, own].concat())
     };
 
     let compact = ("cleanup.policy", "compact");
@@ -168,16 +155,10 @@ pub(super) fn produce_request(
     });
     let text = number.map_or_else(|| FILLER.to_owned(), |number| number.to_string());
     builder.append(TIMESTAMP_MS, Some(text.as_bytes()), Some(text.as_bytes()), &[]);
-    let records = Some(builder.build().expect("no codec"));
-
-    let partition_data = vec![PartitionProduceData { index: partition, records }];
-    let data =
-        TopicProduceData { name: TOPIC.to_owned(), partition_data, ..TopicProduceData::default() };
+    let batch = builder.build().expect("no codec");
     ProduceRequest {
         transactional_id: Some(ID.to_owned()),
-        acks: -1,
-        timeout_ms: 30_000,
-        topic_data: vec![data],
+        ..requests::produce(TOPIC, partition, batch, 30_000)
     }
 }
 
@@ -210,64 +191,25 @@ pub(super) fn commit_request(
 
 /// Builds a commit of the group's offset outside any transaction.
 pub(super) fn plain_commit_request(offset: i64) -> OffsetCommitRequest {
-    let part = OffsetCommitRequestPartition {
-        committed_offset: offset,
-        committed_leader_epoch: -1,
-        ..OffsetCommitRequestPartition::default()
-    };
-    let topic = OffsetCommitRequestTopic {
-        name: COMMITTED_TOPIC.to_owned(),
-        partitions: vec![part],
-        ..OffsetCommitRequestTopic::default()
-    };
-    OffsetCommitRequest {
-        group_id: GROUP.to_owned(),
-        generation_id_or_member_epoch: -1,
-        retention_time_ms: -1,
-        topics: vec![topic],
-        ..OffsetCommitRequest::default()
-    }
+    requests::commit_offset(GROUP, COMMITTED_TOPIC, 0, offset)
 }
 
 /// Builds the request for the group's stable offset.
 pub(super) fn offset_fetch_request() -> OffsetFetchRequest {
-    let topic =
-        OffsetFetchRequestTopic { name: COMMITTED_TOPIC.to_owned(), partition_indexes: vec![0] };
-    OffsetFetchRequest {
-        group_id: GROUP.to_owned(),
-        topics: Some(vec![topic]),
-        require_stable: true,
-        ..OffsetFetchRequest::default()
-    }
+    OffsetFetchRequest { require_stable: true, ..requests::fetch_offset(GROUP, COMMITTED_TOPIC, 0) }
 }
 
 /// Builds the request for a partition's log start offset.
 pub(super) fn log_start_request(partition: i32) -> ListOffsetsRequest {
-    let part = ListOffsetsPartition {
-        partition_index: partition,
-        timestamp: crate::consumer::EARLIEST,
-        ..ListOffsetsPartition::default()
-    };
-    let topic = ListOffsetsTopic { name: TOPIC.to_owned(), partitions: vec![part] };
-    ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..ListOffsetsRequest::default() }
+    requests::list_offsets(TOPIC, partition, crate::consumer::EARLIEST)
 }
 
 /// Builds a `read_committed` fetch.
 pub(super) fn fetch_request(partition: i32, fetch_offset: i64) -> FetchRequest {
-    let part = FetchPartition {
-        partition,
-        fetch_offset,
-        partition_max_bytes: FETCH_BYTES,
-        ..FetchPartition::default()
-    };
-    let topic =
-        FetchTopic { topic: TOPIC.to_owned(), partitions: vec![part], ..FetchTopic::default() };
     FetchRequest {
         max_bytes: FETCH_BYTES,
-        session_epoch: -1,
         isolation_level: 1,
-        topics: vec![topic],
-        ..FetchRequest::default()
+        ..requests::fetch(TOPIC, partition, fetch_offset, FETCH_BYTES)
     }
 }
 

@@ -2,19 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
+use millrace_engine::BatchIter;
 use millrace_engine::partition_metadata::{COMPRESSED_VERSION, META_PROPERTIES_FILE};
-use millrace_engine::{BatchBuilder, BatchIter, BatchSpec};
 use millrace_net::Request;
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use millrace_sim::cluster::gaps::restores::{self, Cause, Interruption};
 use millrace_sim::cluster::{self, Parameters};
-use millrace_sim::compression::{self, CODEC, Counts, LAG_MS, alter_request, compressed_name};
+use millrace_sim::compression::{self, CODEC, Counts, LAG_MS, compressed_name};
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::moves::{self, LOG_DIRS};
 use millrace_sim::outcome::Outcome;
 use millrace_sim::plan::{MS, Plan, Plant};
+use millrace_sim::requests;
 use millrace_sim::run::{run, run_seed};
 use millrace_world::{FailingOp, Faults, Next};
 
@@ -105,14 +104,16 @@ fn fill(machine: &mut Machine, filler: u8) -> Vec<u8> {
     run_for(machine, 500);
 
     for offset in 0..RECORDS {
-        let mut builder = BatchBuilder::new(BatchSpec::default());
-        builder.append(1, Some(&(offset % 2).to_be_bytes()), Some(&[filler; 200]), &[]);
-        let request = produce_request(TOPIC, 0, builder.build().expect("it has no codec"));
+        let request = produce_request(
+            TOPIC,
+            0,
+            requests::batch(1, Some(&(offset % 2).to_be_bytes()), Some(&[filler; 200])),
+        );
         assert_eq!(call(machine, &request, 9).responses[0].partition_responses[0].error_code, 0);
     }
 
     let log = read(machine);
-    call(machine, &alter_request(TOPIC, &[(CODEC, "zstd"), (LAG_MS, "0")]), 1);
+    call(machine, &requests::alter_topic(TOPIC, &[(CODEC, "zstd"), (LAG_MS, "0")]), 1);
     log
 }
 
@@ -123,13 +124,7 @@ fn read(machine: &mut Machine) -> Vec<u8> {
     let mut log = Vec::new();
     let mut fetch_offset = 0;
     while fetch_offset < RECORDS {
-        let partitions = vec![FetchPartition {
-            fetch_offset,
-            partition_max_bytes: 1 << 20,
-            ..Default::default()
-        }];
-        let topics = vec![FetchTopic { topic: TOPIC.to_owned(), partitions, ..Default::default() }];
-        let mut response = call(machine, &FetchRequest { topics, ..Default::default() }, 12);
+        let mut response = call(machine, &requests::fetch(TOPIC, 0, fetch_offset, 1 << 20), 12);
         let data = response.responses.remove(0).partitions.remove(0);
         assert_eq!(data.error_code, 0);
 
@@ -186,7 +181,7 @@ fn during_compression(check: impl Fn(&mut Machine, &[u8])) {
 
 fn start_compaction(machine: &mut Machine) {
     let settings = [("cleanup.policy", "compact"), ("internal.segment.bytes", "5000")];
-    send(machine, &alter_request(TOPIC, &settings));
+    send(machine, &requests::alter_topic(TOPIC, &settings));
 }
 
 /// Expects the last two records of the closed segments and the one of the active segment.
@@ -213,11 +208,7 @@ fn compression_survives_a_fault_at_every_turn() {
 #[test]
 fn recreated_topic_gets_no_compressed_segment_of_its_predecessor() {
     during_compression(|machine, _| {
-        let request = DeleteTopicsRequest {
-            topic_names: vec![TOPIC.to_owned()],
-            timeout_ms: 10_000,
-            ..Default::default()
-        };
+        let request = requests::delete_topic(TOPIC, 10_000);
         assert_eq!(call(machine, &request, 5).responses[0].error_code, 0);
 
         let log = fill(machine, 2);

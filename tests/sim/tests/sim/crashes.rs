@@ -1,10 +1,10 @@
 //! Tests what may happen while a broker serves before its recovery or a topic's creation is complete.
 
 use millrace_engine::ShardCheckpoint;
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
+use millrace_sim::requests;
 use millrace_world::Faults;
 
 use crate::single_broker::{call, create_topic, high_watermark, produce, produce_value, run_for};
@@ -116,8 +116,7 @@ fn a_large_topic_is_created_before_its_ids_are_stored_but_deleted_only_afterward
     assert_eq!(produce(&mut machine, "t", LAST), 0);
     assert!(files(&machine, "partition.metadata").len() < 50);
 
-    let topic_names = vec!["other".to_owned()];
-    let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+    let request = requests::delete_topic("other", 30_000);
     assert_eq!(call(&mut machine, &request, 5).responses[0].error_code, 0);
     assert!(files(&machine, "partition.metadata").len() >= 100);
 }

@@ -1,8 +1,8 @@
 //! A node with more partitions than file descriptors creates, recovers, closes and deletes them.
 
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
+use millrace_sim::requests;
 use millrace_world::{Faults, Next};
 
 use crate::single_broker::{call, create_topic_with, high_watermark, produce};
@@ -79,8 +79,7 @@ fn a_stop_during_the_creation_stays_within_the_limit() {
 #[test]
 fn a_deletion_during_the_creation_stays_within_the_limit() {
     let mut machine = begin_creation(1);
-    let topic_names = vec!["t".to_owned()];
-    let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+    let request = requests::delete_topic("t", 30_000);
     assert_eq!(call(&mut machine, &request, 4).responses[0].error_code, 0);
 
     run_within_limit(&mut machine, |machine| {

@@ -1,18 +1,17 @@
 //! Tests the headroom and retention by disk on a broker whose small disk is measured.
 
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
+use millrace_replication::ResourceType;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::Plan;
+use millrace_sim::requests;
 use millrace_world::Faults;
 
 use crate::single_broker::{STORAGE_ERROR, call, create_topic, produce_value, run_for};
 
 const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 32 * MIB;
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
+const TOPIC: ResourceType = ResourceType::Topic;
+const BROKER: ResourceType = ResourceType::Broker;
 
 fn start(topics: &[&str]) -> Machine {
     let faults = Faults { disk_bytes_max: DISK_BYTES, ..Faults::none() };
@@ -29,18 +28,14 @@ fn start(topics: &[&str]) -> Machine {
     machine
 }
 
-fn configure(machine: &mut Machine, resource_type: i8, resource: &str, name: &str, value: &str) {
-    let config = AlterableConfig {
-        name: name.to_owned(),
-        config_operation: 0,
-        value: Some(value.to_owned()),
-    };
-    let resources = vec![AlterConfigsResource {
-        resource_type,
-        resource_name: resource.to_owned(),
-        configs: vec![config],
-    }];
-    let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+fn configure(
+    machine: &mut Machine,
+    resource_type: ResourceType,
+    resource: &str,
+    name: &str,
+    value: &str,
+) {
+    let request = requests::alter_configs(resource_type, resource, &[(name, value)]);
     assert_eq!(call(machine, &request, 1).responses[0].error_code, 0);
 }
 

@@ -1,10 +1,6 @@
 //! With default settings, an acknowledged record is on a second node or on the disk, and an
 //! acknowledged deletion is as durable.
 
-use millrace_engine::{BatchBuilder, BatchSpec};
-use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_sim::cluster::service::durability::{
     append_while_isr_shrinks, outlive_the_controller, trim_before_crash,
@@ -14,6 +10,7 @@ use millrace_sim::link::Link;
 use millrace_sim::log_run;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan, Plant, has_default_durability};
+use millrace_sim::requests;
 use millrace_sim::run::run;
 use millrace_world::Faults;
 
@@ -44,9 +41,7 @@ fn start(seed: u64, records: i64) -> Machine {
 
 /// Sends one record on a new connection, and lets 20 ms pass.
 fn send(machine: &mut Machine, acks: i16) -> Link {
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(0, None, Some(b"value"), &[]);
-    let request = produce_request(TOPIC, 0, builder.build().expect("no codec"));
+    let request = produce_request(TOPIC, 0, requests::batch(0, None, Some(b"value")));
 
     let mut link = Link::connect(&mut machine.world);
     link.send(&mut machine.world, &ProduceRequest { acks, ..request }, 9);
@@ -89,9 +84,7 @@ fn an_acknowledged_deletion_survives_a_crash_of_a_single_node() {
     const START: i64 = 7;
     for (seed, crash) in (0..).zip([Machine::kill, Machine::lose_power, Machine::lose_power]) {
         let mut machine = start(seed, 12);
-        let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: START }];
-        let topics = vec![DeleteRecordsTopic { name: TOPIC.to_owned(), partitions }];
-        let request = DeleteRecordsRequest { topics, timeout_ms: 10_000 };
+        let request = requests::delete_records(TOPIC, 0, START, 10_000);
         assert_eq!(call(&mut machine, &request, 1).topics[0].partitions[0].low_watermark, START);
 
         crash(&mut machine);

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
+use millrace_sim::requests;
 use millrace_world::{Faults, Rng};
 
 use crate::single_broker::{
@@ -146,9 +146,7 @@ fn a_clean_start_serves_before_all_logs_are_open_and_survives_interruptions() {
             1 => machine.lose_power(),
             2 => start_again(&mut machine),
             3 => {
-                let topic_names = vec![topics[0].clone()];
-                let request =
-                    DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+                let request = requests::delete_topic(&topics[0], 30_000);
                 assert_eq!(call(&mut machine, &request, 5).responses[0].error_code, 0);
                 machine.world.set_faults(Faults::none());
                 run_for(&mut machine, 5_000);

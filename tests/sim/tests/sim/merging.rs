@@ -4,14 +4,11 @@ use bytes::Bytes;
 use millrace_engine::{
     BatchBuilder, BatchIter, BatchSpec, Codec, OpenBatch, ProducerId, ProducerStamp,
 };
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
+use millrace_sim::requests;
 use millrace_world::Faults;
 
 use crate::single_broker::{call, create_topic_with, fetch, produce_request, run_for};
@@ -170,9 +167,7 @@ fn senders_that_wait_for_their_responses_keep_most_of_their_rate() {
 
 /// Returns a batch that is too large to merge.
 fn large_line(number: usize) -> Bytes {
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(0, None, Some(&number.to_be_bytes().repeat(2_000)), &[]);
-    builder.build().expect("it has no codec")
+    requests::batch(0, None, Some(&number.to_be_bytes().repeat(2_000)))
 }
 
 #[test]
@@ -238,18 +233,7 @@ fn connection_passes_while_its_other_topic_has_no_merging() {
     }
     assert!((4..=5).contains(&fleet.host_batches()));
 
-    let config = AlterableConfig {
-        name: "millrace.merge.ms".to_owned(),
-        config_operation: 0,
-        value: Some("100".to_owned()),
-    };
-    let resource = AlterConfigsResource {
-        resource_type: 2,
-        resource_name: "orders".to_owned(),
-        configs: vec![config],
-    };
-    let request =
-        IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+    let request = requests::alter_topic("orders", &[("millrace.merge.ms", "100")]);
     assert_eq!(call(&mut fleet.machine, &request, 1).responses[0].error_code, 0);
     run_for(&mut fleet.machine, 500);
 
@@ -351,11 +335,7 @@ fn deleting_a_topic_fails_every_pending_request() {
         run_for(&mut fleet.machine, 5);
     }
 
-    let request = DeleteTopicsRequest {
-        topic_names: vec![TOPIC.to_owned()],
-        timeout_ms: 1_000,
-        ..Default::default()
-    };
+    let request = requests::delete_topic(TOPIC, 1_000);
     assert_eq!(call(&mut fleet.machine, &request, 4).responses[0].error_code, 0);
     run_for(&mut fleet.machine, 100);
     assert_eq!([0, 1, 2].map(|sender| fleet.poll(sender)), [Ok(0), Err(3), Err(3)].map(Some));

@@ -1,10 +1,10 @@
 //! Interrupts a move between log directories after each of its turns.
 
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::moves::{self, LOG_DIRS};
 use millrace_sim::plan::Plan;
+use millrace_sim::requests;
 use millrace_world::{FailingOp, Faults, Next};
 
 use crate::single_broker::{
@@ -132,11 +132,7 @@ fn a_move_can_be_cancelled_or_stopped_at_every_turn() {
 #[test]
 fn a_topic_can_be_deleted_and_created_again_at_every_turn() {
     at_every_turn(1, |machine, _| {
-        let request = DeleteTopicsRequest {
-            topic_names: vec![TOPIC.to_owned()],
-            timeout_ms: 30_000,
-            ..Default::default()
-        };
+        let request = requests::delete_topic(TOPIC, 30_000);
         assert_eq!(call(machine, &request, 5).responses[0].error_code, 0);
 
         create_topic(machine, TOPIC, 1);

@@ -1,10 +1,10 @@
 //! Tests the disks and shards of a single node's partitions, and crashes while their owners change.
 
 use millrace_engine::ShardCheckpoint;
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_shard::DiskSpace;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::Plan;
+use millrace_sim::requests;
 use millrace_world::{Faults, Next};
 
 use crate::single_broker::{call, create_topic, high_watermark, produce, run_for};
@@ -34,8 +34,7 @@ fn uneven(seed: u64) -> Machine {
         assert_eq!(produce(&mut machine, topic, 0), 0);
     }
 
-    let topic_names = vec!["b".to_owned()];
-    let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+    let request = requests::delete_topic("b", 30_000);
     assert_eq!(call(&mut machine, &request, 5).responses[0].error_code, 0);
     machine
 }

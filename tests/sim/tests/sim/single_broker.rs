@@ -1,16 +1,13 @@
 //! Runs a single simulated broker, and sends it one request at a time.
 
 use bytes::Bytes;
-use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::Request;
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::fetch::{FetchRequest, PartitionData};
+use millrace_net::messages::produce::ProduceRequest;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::MS;
+use millrace_sim::requests;
 use millrace_world::Next;
 
 /// KAFKA_STORAGE_ERROR.
@@ -57,19 +54,7 @@ pub(crate) fn create_topic_with(
     num_partitions: i32,
     settings: &[(&str, &str)],
 ) {
-    let configs = settings.iter().map(|&(name, value)| CreatableTopicConfig {
-        name: name.to_owned(),
-        value: Some(value.to_owned()),
-    });
-    let topic = CreatableTopic {
-        name: name.to_owned(),
-        num_partitions,
-        replication_factor: 1,
-        configs: configs.collect(),
-        ..CreatableTopic::default()
-    };
-
-    let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+    let request = requests::create_topic(requests::topic(name, num_partitions, 1, settings));
     assert_eq!(call(machine, &request, 5).topics[0].error_code, 0);
 }
 
@@ -80,20 +65,12 @@ pub(crate) fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
 
 /// Writes one record with this value, and returns the error code.
 pub(crate) fn produce_value(machine: &mut Machine, topic: &str, index: i32, value: &[u8]) -> i16 {
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(0, None, Some(value), &[]);
-    let request = produce_request(topic, index, builder.build().expect("no codec"));
+    let request = produce_request(topic, index, requests::batch(0, None, Some(value)));
     call(machine, &request, 9).responses[0].partition_responses[0].error_code
 }
 
 pub(crate) fn produce_request(topic: &str, index: i32, records: Bytes) -> ProduceRequest {
-    let topic = TopicProduceData {
-        name: topic.to_owned(),
-        partition_data: vec![PartitionProduceData { index, records: Some(records) }],
-        ..TopicProduceData::default()
-    };
-    let topic_data = vec![topic];
-    ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..ProduceRequest::default() }
+    requests::produce(topic, index, records, 10_000)
 }
 
 /// Returns a partition's high watermark, or the error code of the fetch.
@@ -113,19 +90,6 @@ pub(crate) fn fetch(
     partition: i32,
     max_bytes: i32,
 ) -> PartitionData {
-    let partition =
-        FetchPartition { partition, partition_max_bytes: max_bytes, ..FetchPartition::default() };
-    let topic = FetchTopic {
-        topic: topic.to_owned(),
-        partitions: vec![partition],
-        ..FetchTopic::default()
-    };
-    let request = FetchRequest {
-        max_bytes,
-        session_epoch: -1,
-        topics: vec![topic],
-        ..FetchRequest::default()
-    };
-
+    let request = FetchRequest { max_bytes, ..requests::fetch(topic, partition, 0, max_bytes) };
     call(machine, &request, 11).responses.remove(0).partitions.remove(0)
 }

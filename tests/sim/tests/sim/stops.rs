@@ -4,18 +4,17 @@ use bytes::Bytes;
 use millrace_net::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
-use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::end_txn::EndTxnRequest;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
-use millrace_net::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use millrace_net::messages::offset_commit::OffsetCommitRequest;
+use millrace_net::messages::offset_fetch::OffsetFetchRequest;
 use millrace_net::{ErrorCode, Request};
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
+use millrace_sim::requests;
 use millrace_world::{Faults, Next};
 
 /// The number of startups to interrupt.
@@ -87,33 +86,14 @@ impl Committer {
 
         while self.link.waiting() < COMMITS_AHEAD && !self.link.has_ended(&machine.world) {
             self.sent += 1;
-            let part = OffsetCommitRequestPartition {
-                committed_offset: self.sent,
-                ..OffsetCommitRequestPartition::default()
-            };
-            let topic = OffsetCommitRequestTopic {
-                name: "topic".to_owned(),
-                partitions: vec![part],
-                ..OffsetCommitRequestTopic::default()
-            };
-            let group_id = self.group.clone();
-            let topics = vec![topic];
-            let request =
-                OffsetCommitRequest { group_id, topics, ..OffsetCommitRequest::default() };
+            let request = requests::commit_offset(&self.group, "topic", 0, self.sent);
             self.link.send(&mut machine.world, &request, 8);
         }
     }
 
     /// Fetches the group's offset. Returns `None` if the broker responds with an error.
     fn fetch_offset(&mut self, machine: &mut Machine) -> Option<i64> {
-        let topic =
-            OffsetFetchRequestTopic { name: "topic".to_owned(), partition_indexes: vec![0] };
-        let request = OffsetFetchRequest {
-            group_id: self.group.clone(),
-            topics: Some(vec![topic]),
-            ..OffsetFetchRequest::default()
-        };
-
+        let request = requests::fetch_offset(&self.group, "topic", 0);
         let frame = call(machine, &mut self.link, &request, 7);
         let response = self.link.take::<OffsetFetchRequest>(&frame).expect("readable");
         if response.error_code != 0 {
@@ -151,13 +131,7 @@ fn commits_survive_a_stop_during_the_creation_of_the_offsets_topic() {
         run(&mut machine, 500 * MS, u64::MAX);
 
         let mut link = Link::connect(&mut machine.world);
-        let topic = CreatableTopic {
-            name: "topic".to_owned(),
-            num_partitions: 1,
-            replication_factor: 1,
-            ..CreatableTopic::default()
-        };
-        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        let request = requests::create_topic(requests::topic("topic", 1, 1, &[]));
         call(&mut machine, &mut link, &request, 5);
 
         let mut committers: Vec<Committer> =
@@ -286,22 +260,13 @@ fn an_open_transaction_continues_after_its_coordinator_has_loaded() {
         let link = Link::connect(&mut machine.world);
         let mut producer = TransactionalProducer { link, producer_id: -1, producer_epoch: -1 };
 
-        let topic = CreatableTopic {
-            name: "topic".to_owned(),
-            num_partitions: 1,
-            replication_factor: 1,
-            ..CreatableTopic::default()
-        };
-        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        let request = requests::create_topic(requests::topic("topic", 1, 1, &[]));
         let frame = call(&mut machine, &mut producer.link, &request, 5);
         producer.link.take::<CreateTopicsRequest>(&frame).expect("readable");
 
         // This creates the coordinator's topic. The response is useless, as the broker has no endpoint.
-        let request = FindCoordinatorRequest {
-            key_type: 1,
-            key: TransactionalProducer::ID.to_owned(),
-            ..FindCoordinatorRequest::default()
-        };
+        let request =
+            requests::find_coordinator(requests::TRANSACTION_KEY, TransactionalProducer::ID);
         let frame = call(&mut machine, &mut producer.link, &request, 3);
         producer.link.take::<FindCoordinatorRequest>(&frame).expect("readable");
 

@@ -6,7 +6,7 @@ use millrace_io::ListenerId;
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::metadata::MetadataRequest;
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_net::messages::produce::ProduceRequest;
 use millrace_replication::ResourceType;
 use millrace_world::{ClientId, Rng, World};
 
@@ -14,6 +14,7 @@ use super::TOPIC;
 use crate::cluster::SECOND;
 use crate::cluster::tier::EARLY_MS;
 use crate::link::Link;
+use crate::requests;
 
 const PRODUCE_VERSION: i16 = 9;
 /// The number of bursts that each client sends before the faults, and again during them.
@@ -169,20 +170,8 @@ impl LoadClient {
 fn produce(codec: Codec, value_bytes: usize) -> Vec<u8> {
     let mut builder = BatchBuilder::new(BatchSpec { codec, ..BatchSpec::default() });
     builder.append(EARLY_MS, None, Some(&vec![7; value_bytes]), &[]);
-    let records = Some(builder.build().expect("the codec is included"));
-
-    let topic = TopicProduceData {
-        name: TOPIC.to_owned(),
-        partition_data: vec![PartitionProduceData { index: 0, records }],
-        ..TopicProduceData::default()
-    };
-    let request = ProduceRequest {
-        acks: -1,
-        timeout_ms: 30_000,
-        topic_data: vec![topic],
-        ..Default::default()
-    };
-    request_frame(&request, PRODUCE_VERSION, 0, None)
+    let batch = builder.build().expect("the codec is included");
+    request_frame(&requests::produce(TOPIC, 0, batch, 30_000), PRODUCE_VERSION, 0, None)
 }
 
 /// Returns a request whose response repeats many long names.

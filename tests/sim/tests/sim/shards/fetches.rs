@@ -1,9 +1,7 @@
 //! The cost of fetches, and the slots of their sessions.
 
-use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_io::ShardId;
 use millrace_net::ErrorCode;
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::fetch::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, PartitionData,
 };
@@ -11,6 +9,7 @@ use millrace_net::messages::produce::PartitionProduceData;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::MS;
+use millrace_sim::requests;
 
 use super::{MANY_SHARDS, call, connect, receive, start};
 use crate::single_broker::{create_topic, produce_request, run_for};
@@ -173,9 +172,7 @@ impl Consumer {
 
 /// Writes one record to each of the partitions in one request.
 fn produce(machine: &mut Machine, link: &mut Link, partitions: &[i32]) {
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(0, None, Some(b"line"), &[]);
-    let records = builder.build().expect("no codec");
+    let records = requests::batch(0, None, Some(b"line"));
 
     let mut request = produce_request(TOPIC, 0, records.clone());
     let data = |&index| PartitionProduceData { index, records: Some(records.clone()) };
@@ -362,8 +359,7 @@ fn a_fetch_without_a_session_notices_that_an_unchanged_partition_is_deleted() {
     let mut consumer = Consumer::new(&mut machine, false);
     consumer.poll(&mut machine);
 
-    let topic_names = vec![TOPIC.to_owned()];
-    let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+    let request = requests::delete_topic(TOPIC, 30_000);
     let mut admin = connect(&mut machine, 0);
     call(&mut machine, &mut admin, &request, 5);
     let unknown = ErrorCode::UnknownTopicOrPartition.code();

@@ -1,12 +1,11 @@
 //! The fetches and connections that replication needs on three nodes with 64 shards each.
 
 use bytes::Bytes;
-use millrace_engine::{BatchBuilder, BatchSpec};
 use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest};
 use millrace_sim::cluster::cost::MeasuredCluster;
+use millrace_sim::requests;
 
 use crate::single_broker::produce_request;
 
@@ -15,13 +14,7 @@ const TOPIC: &str = "logs";
 
 fn start(partitions: i32) -> MeasuredCluster {
     let mut cluster = MeasuredCluster::start_large(NODES);
-    let topic = CreatableTopic {
-        name: TOPIC.to_owned(),
-        num_partitions: partitions,
-        replication_factor: 3,
-        ..Default::default()
-    };
-    let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+    let request = requests::create_topic(requests::topic(TOPIC, partitions, 3, &[]));
     assert_eq!(cluster.call(&request, 4).topics[0].error_code, 0);
 
     cluster.pause(2_000);
@@ -29,9 +22,7 @@ fn start(partitions: i32) -> MeasuredCluster {
 }
 
 fn batch(value: &[u8]) -> Bytes {
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(0, None, Some(value), &[]);
-    builder.build().expect("no codec")
+    requests::batch(0, None, Some(value))
 }
 
 /// Creates partitions that the first node leads, with a record in each.

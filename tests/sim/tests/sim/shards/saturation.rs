@@ -3,12 +3,9 @@
 //! The loads are those of `docs/PERFORMANCE.md`, with fewer connections and no consumer. The counts
 //! are exact, and their limits leave a tenth of room for changes in timing.
 
-use millrace_engine::{BatchBuilder, BatchSpec};
-use millrace_net::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_replication::ResourceType;
 use millrace_sim::cluster::cost::{MeasuredCluster, Shape};
+use millrace_sim::requests;
 
 const FLEET: Shape =
     Shape { partitions: 48, connections: 300, in_flight: 1, batches: 1, records: 6 };
@@ -58,13 +55,7 @@ fn only_a_saturated_leader_delays_appends_and_it_at_most_doubles_their_latency()
 
 /// Returns how many milliseconds an `acks=all` write to the first node takes.
 fn write_ms(cluster: &mut MeasuredCluster, topic: &str) -> u64 {
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(0, None, Some(b"line"), &[]);
-    let records = Some(builder.build().expect("the batch has a record"));
-    let partition_data = vec![PartitionProduceData { index: 0, records }];
-    let topic_data =
-        vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
-    let request = ProduceRequest { acks: -1, timeout_ms: 10_000, topic_data, ..Default::default() };
+    let request = requests::produce(topic, 0, requests::batch(0, None, Some(b"line")), 10_000);
 
     let start_ms = cluster.now_ms();
     assert_eq!(cluster.call(&request, 9).responses[0].partition_responses[0].error_code, 0);
@@ -96,19 +87,9 @@ fn a_distant_follower_delays_no_topic_with_near_replicas() {
 
 #[test]
 fn the_setting_disables_coalescing_without_a_restart() {
-    const BROKER_RESOURCE: i8 = 4;
     let mut cluster = MeasuredCluster::start_with_shards(3, 1);
-    let config = AlterableConfig {
-        name: "millrace.coalesce.max.ms".to_owned(),
-        config_operation: 0,
-        value: Some("0".to_owned()),
-    };
-    let resources = vec![AlterConfigsResource {
-        resource_type: BROKER_RESOURCE,
-        resource_name: String::new(),
-        configs: vec![config],
-    }];
-    let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+    let request =
+        requests::alter_configs(ResourceType::Broker, "", &[("millrace.coalesce.max.ms", "0")]);
     assert_eq!(cluster.call(&request, 1).responses[0].error_code, 0);
 
     let is_saturated = true;

@@ -33,8 +33,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-cli",
             "millrace-config",
-            "millrace-host",
             "millrace-logging",
+            "millrace-properties",
             "millrace-replication",
             "millrace-server",
             "millrace-text",
@@ -255,6 +255,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("tests/oracle", &[]),
+    ("tests/requests", &["millrace-engine", "millrace-net", "millrace-replication"]),
     (
         "tests/sim",
         &[
@@ -271,6 +272,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-net",
             "millrace-quorum",
             "millrace-replication",
+            "millrace-requests",
             "millrace-shard",
             "millrace-tier",
             "millrace-tls",

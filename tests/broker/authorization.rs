@@ -23,12 +23,7 @@ use millrace_net::messages::consumer_group_describe::ConsumerGroupDescribeReques
 use millrace_net::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use millrace_net::messages::create_acls::{AclCreation, CreateAclsRequest};
 use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use millrace_net::messages::delete_groups::DeleteGroupsRequest;
-use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::describe_acls::DescribeAclsRequest;
 use millrace_net::messages::describe_client_quotas::DescribeClientQuotasRequest;
 use millrace_net::messages::describe_cluster::DescribeClusterRequest;
@@ -41,16 +36,11 @@ use millrace_net::messages::heartbeat::HeartbeatRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::join_group::JoinGroupRequest;
 use millrace_net::messages::list_groups::ListGroupsRequest;
-use millrace_net::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use millrace_net::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
 use millrace_net::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
+use millrace_requests as requests;
 
 use crate::support::{
     Broker, Connection, PRODUCE_VERSION, Resource, batch, fetch_request, produce_request,
@@ -126,10 +116,7 @@ fn assert_records_are_denied(client: &mut Connection, topic: &str) {
     let response = client.request(&request, 11).unwrap();
     assert_eq!(only(&response.responses[0].partitions).error_code, TOPIC_DENIED);
 
-    let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
-    let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
-    let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-    let response = client.request(&request, 5).unwrap();
+    let response = client.request(&requests::list_offsets(topic, 0, -1), 5).unwrap();
     assert_eq!(only(&response.topics[0].partitions).error_code, TOPIC_DENIED);
 }
 
@@ -137,9 +124,7 @@ fn assert_topic_administration_is_denied(client: &mut Connection, topic: &str) {
     let request = Resource::Topic(topic).describe_request(None);
     assert_eq!(only(&client.request(&request, 4).unwrap().results).error_code, TOPIC_DENIED);
 
-    let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: -1 }];
-    let topics = vec![DeleteRecordsTopic { name: topic.to_owned(), partitions }];
-    let response = client.request(&DeleteRecordsRequest { topics, timeout_ms: 1000 }, 2).unwrap();
+    let response = client.request(&requests::delete_records(topic, 0, -1, 1000), 2).unwrap();
     assert_eq!(only(&response.topics[0].partitions).error_code, TOPIC_DENIED);
 
     let topics = vec![TopicRequest { name: topic.to_owned(), partition_indexes: vec![0] }];
@@ -151,17 +136,10 @@ fn assert_topic_administration_is_denied(client: &mut Connection, topic: &str) {
     let request = CreatePartitionsRequest { topics, timeout_ms: 1000, validate_only: false };
     assert_eq!(only(&client.request(&request, 3).unwrap().results).error_code, TOPIC_DENIED);
 
-    let topics = vec![CreatableTopic {
-        name: topic.to_owned(),
-        num_partitions: 1,
-        replication_factor: 1,
-        ..Default::default()
-    }];
-    let request = CreateTopicsRequest { topics, ..Default::default() };
+    let request = requests::create_topic(requests::topic(topic, 1, 1, &[]));
     assert_eq!(only(&client.request(&request, 5).unwrap().topics).error_code, TOPIC_DENIED);
 
-    let topic_names = vec![topic.to_owned()];
-    let request = DeleteTopicsRequest { topic_names, timeout_ms: 30_000, ..Default::default() };
+    let request = requests::delete_topic(topic, 30_000);
     assert_eq!(only(&client.request(&request, 5).unwrap().responses).error_code, TOPIC_DENIED);
 }
 
@@ -178,11 +156,7 @@ fn assert_coordinators_deny_the_topic(client: &mut Connection, topic: &str) {
     let topics = client.request(&request, 3).unwrap().results_by_topic_v3_and_below;
     assert_eq!(only(&only(&topics).results_by_partition).partition_error_code, ID_DENIED);
 
-    let partitions = vec![OffsetCommitRequestPartition::default()];
-    let topics =
-        vec![OffsetCommitRequestTopic { name: topic.to_owned(), partitions, ..Default::default() }];
-    let request = OffsetCommitRequest { group_id: "g".to_owned(), topics, ..Default::default() };
-    let response = client.request(&request, 8).unwrap();
+    let response = client.request(&requests::commit_offset("g", topic, 0, 0), 8).unwrap();
     assert_eq!(only(&response.topics[0].partitions).error_code, GROUP_DENIED);
 
     let topics = Some(vec![OffsetFetchRequestTopics {
@@ -202,8 +176,7 @@ fn find_coordinator_error(client: &mut Connection, key_type: i8) -> i16 {
 }
 
 fn assert_groups_are_denied(client: &mut Connection) {
-    const GROUP_KEY: i8 = 0;
-    assert_eq!(find_coordinator_error(client, GROUP_KEY), GROUP_DENIED);
+    assert_eq!(find_coordinator_error(client, requests::GROUP_KEY), GROUP_DENIED);
 
     let request = JoinGroupRequest {
         group_id: "g".to_owned(),
@@ -234,8 +207,7 @@ fn assert_groups_are_denied(client: &mut Connection) {
 }
 
 fn assert_transactions_are_denied(client: &mut Connection) {
-    const TRANSACTION_KEY: i8 = 1;
-    assert_eq!(find_coordinator_error(client, TRANSACTION_KEY), ID_DENIED);
+    assert_eq!(find_coordinator_error(client, requests::TRANSACTION_KEY), ID_DENIED);
 
     for (transactional_id, denied) in [(None, CLUSTER_DENIED), (Some("id".to_owned()), ID_DENIED)] {
         let request = InitProducerIdRequest {

@@ -23,10 +23,11 @@ use millrace_engine::{
 };
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_replication::random::Random;
+use millrace_requests as requests;
 
 use crate::support::{
     Broker, Connection, PRODUCE_VERSION, Resource, batch, batch_with_body, env_or, file_names,
-    now_ms, produce_request, single_record, wait_with_backoff,
+    now_ms, produce_request, wait_with_backoff,
 };
 
 /// Tombstones of this topic outlive the test.
@@ -300,7 +301,11 @@ fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
     let mut timestamp = now_ms();
     let mut append_and_get_first_offset = |topic: &str| {
         timestamp += 10;
-        connection.append(topic, 0, single_record(timestamp, Some(b"key"), Some(b"value")));
+        connection.append(
+            topic,
+            0,
+            requests::single_record(timestamp, Some(b"key"), Some(b"value")),
+        );
         // Fetches no longer return the records that compaction removed from the front.
         let records = connection.fetch(topic, 0, 0).unwrap().records.unwrap_or_default();
         BatchIter::new(&records).next().map_or(0, |view| view.header.base_offset.0)

@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use millrace_engine::{BatchIter, Codec, ProducerId, ProducerStamp, RecordIter};
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
+use millrace_requests as requests;
 
 use crate::full_disk::occupy;
 use crate::log_dirs::Dirs;
 use crate::moves::move_request;
 use crate::support::{
     Broker, Cluster, Filesystem, NodeConfig, PLACED as TOPIC, Resource, Volume, backends, batch,
-    corrupt_middle, file_names, millrace, new_boot, now_ms, run, single_record, wait_until,
-    with_settings,
+    corrupt_middle, file_names, millrace, new_boot, now_ms, run, wait_until, with_settings,
 };
 
 const SETTING: &str = "millrace.segment.compression";
@@ -208,7 +208,11 @@ fn only_a_large_segment_closes_after_six_hours_and_the_described_limits_apply() 
         connection.create_topic(topic, 1, &[]);
         for hours in (0..14).rev() {
             let timestamp = now_ms() - hours * 3_600_000;
-            connection.append(topic, 0, single_record(timestamp, None, Some(&vec![7; bytes])));
+            connection.append(
+                topic,
+                0,
+                requests::single_record(timestamp, None, Some(&vec![7; bytes])),
+            );
         }
     }
 

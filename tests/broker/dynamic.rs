@@ -9,6 +9,7 @@ use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest}
 use millrace_net::messages::describe_client_quotas::DescribeClientQuotasRequest;
 use millrace_net::messages::fetch::FetchRequest;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 
 use crate::support::{
     Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, TIMEOUT, batch, fetch_request,
@@ -32,12 +33,7 @@ fn produce(connection: &mut Connection, topic: &str, bytes: usize) -> i32 {
 }
 
 fn one_partition(name: &str) -> CreatableTopic {
-    CreatableTopic {
-        name: name.to_owned(),
-        num_partitions: 1,
-        replication_factor: 1,
-        ..CreatableTopic::default()
-    }
+    requests::topic(name, 1, 1, &[])
 }
 
 fn millis(ms: i32) -> Duration {

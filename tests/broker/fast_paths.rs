@@ -5,10 +5,11 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::fetch::FetchRequest;
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_replication::random::Random;
+use millrace_requests as requests;
 
 use crate::support::{
     Broker, FETCH_VERSION, PRODUCE_VERSION, backends, batch, fetch_request, now_ms,
-    produce_request, single_record, wait_until,
+    produce_request, wait_until,
 };
 
 const TOPIC: &str = "logs";
@@ -65,7 +66,7 @@ fn another_shard_validates_compressed_batches_and_keeps_their_order() {
     // Only decompression shows that the second batch lacks a key.
     let mut large = compressed(0, Some(&b"key"[..]));
     large.topic_data.extend(compressed(1, None).topic_data);
-    let small = produce_request(TOPIC, 0, single_record(now_ms(), Some(b"key"), None));
+    let small = produce_request(TOPIC, 0, requests::single_record(now_ms(), Some(b"key"), None));
 
     let mut offsets = 0..;
     wait_until("batches are delegated", || {

@@ -10,16 +10,14 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use millrace_net::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
+use millrace_net::messages::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition};
 use millrace_net::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use millrace_requests as requests;
 
 use crate::support::{Broker, Connection, backends, env_or, wait_for, wait_until};
 
@@ -34,18 +32,7 @@ const DELAY: &str = "group.initial.rebalance.delay.ms=3000";
 const INTERVAL: &str = "group.consumer.assignment.interval.ms=200";
 
 fn commit_request(group: &str, offset: i64) -> OffsetCommitRequest {
-    OffsetCommitRequest {
-        group_id: group.to_owned(),
-        topics: vec![OffsetCommitRequestTopic {
-            name: "t".to_owned(),
-            partitions: vec![OffsetCommitRequestPartition {
-                committed_offset: offset,
-                ..OffsetCommitRequestPartition::default()
-            }],
-            ..OffsetCommitRequestTopic::default()
-        }],
-        ..OffsetCommitRequest::default()
-    }
+    requests::commit_offset(group, "t", 0, offset)
 }
 
 /// The committed offset of partition 0 of `t`, or `None` while the coordinator loads.
@@ -449,7 +436,7 @@ fn groups_have_a_coordinator_even_if_the_configured_segments_are_too_small() {
     let broker = Broker::start(dir.path(), &["--set", "offsets.topic.segment.bytes=2048"]);
     let mut connection = broker.connect();
 
-    let request = FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() };
+    let request = requests::find_coordinator(requests::GROUP_KEY, "g");
     wait_until("the group has a coordinator", || {
         connection.request(&request, 3).unwrap().error_code == 0
     });

@@ -4,11 +4,11 @@
 mod audit;
 mod rebalances;
 
-use millrace_net::messages::elect_leaders::ElectLeadersRequest;
+use millrace_requests as requests;
 
 use crate::support::{
     ANY_PORT, Broker, Cluster, NodeConfig, PLACED, Resource, await_formed, concurrently, now_ms,
-    reserve_address, single_record, wait_for, wait_until, with_settings,
+    reserve_address, wait_for, wait_until, with_settings,
 };
 
 const FAST_CLEANUP: [&str; 3] = [
@@ -58,7 +58,7 @@ fn the_log_tells_why_records_disappeared() {
     let arguments = with_settings(&[], &FAST_CLEANUP);
     let mut broker = Broker::start(dir.path(), &arguments);
     let mut connection = broker.connect();
-    let record = || single_record(now_ms(), Some(b"key"), Some(b"value"));
+    let record = || requests::single_record(now_ms(), Some(b"key"), Some(b"value"));
     for topic in ["old", "large", "trimmed"] {
         connection.create_topic(topic, 1, &[]);
         for _ in 0..3 {
@@ -140,7 +140,7 @@ fn the_log_tells_why_a_leader_changed() {
         "the past is not logged again"
     );
 
-    let request = ElectLeadersRequest { topic_partitions: None, ..Default::default() };
+    let request = requests::elect_preferred();
     cluster.node(3).connect().request(&request, 2).unwrap();
     await_line(cluster.node(3), &["elected a preferred leader for placed-0", "user="]);
     await_anywhere(&cluster, &["a client requested an election", "leader=3->2"]);
@@ -183,7 +183,7 @@ fn errors_are_counted_by_api_and_code() {
 
     for _ in 0..2 {
         let mut connection = broker.connect();
-        connection.produce("t", 7, single_record(0, None, None)).unwrap();
+        connection.produce("t", 7, requests::single_record(0, None, None)).unwrap();
         connection.fetch("t", 0, 99).unwrap();
         connection.alter_configs(Resource::Topic("t"), &[("retention.ms", Some("long"))]);
         connection.request(&Resource::Topic("u").describe_request(None), 4).unwrap();

@@ -11,10 +11,11 @@ use millrace_config::tables::{BROKER as BROKER_TABLE, TOPIC as TOPIC_TABLE, topi
 use millrace_engine::{BatchBuilder, BatchSpec, Codec, OpenBatch, ProducerStamp};
 use millrace_net::messages::produce::PartitionProduceResponse;
 use millrace_replication::config_key::{Status, UpdateMode};
+use millrace_requests as requests;
 
 use crate::support::{
-    Broker, Connection, HEADER_BYTES, Resource, batch, file_names, now_ms, single_record,
-    update_crc, wait_until, wait_with_backoff, with_settings,
+    Broker, Connection, HEADER_BYTES, Resource, batch, file_names, now_ms, update_crc, wait_until,
+    wait_with_backoff, with_settings,
 };
 
 /// The default record timestamp. It is far in the past, so that tests can choose later ones.
@@ -205,8 +206,11 @@ impl Case<'_> {
     fn fill(&mut self, count: i64, step_ms: i64, value_bytes: usize) {
         for _ in 0..count {
             let value = vec![b'x'; value_bytes];
-            let records =
-                single_record(TIMESTAMP + self.batches * step_ms, Some(b"k"), Some(&value));
+            let records = requests::single_record(
+                TIMESTAMP + self.batches * step_ms,
+                Some(b"k"),
+                Some(&value),
+            );
             self.connection.append(self.topic, 0, records);
             self.batches += 1;
         }
@@ -274,9 +278,12 @@ struct StoredRecord {
 }
 
 fn cleanup_policy(case: &mut Case<'_>) {
-    assert_eq!(case.produce(single_record(TIMESTAMP, None, Some(b"v"))).error_code, 0);
+    assert_eq!(case.produce(requests::single_record(TIMESTAMP, None, Some(b"v"))).error_code, 0);
     case.change();
-    assert_eq!(case.produce(single_record(TIMESTAMP, None, Some(b"v"))).error_code, INVALID_RECORD);
+    assert_eq!(
+        case.produce(requests::single_record(TIMESTAMP, None, Some(b"v"))).error_code,
+        INVALID_RECORD
+    );
 }
 
 fn compression_type(case: &mut Case<'_>) {
@@ -293,7 +300,7 @@ fn compression_level(case: &mut Case<'_>) {
     let words = ["some ", "words ", "come ", "again ", "others "];
     let word = |number: u64| words[usize::try_from(number % 5).unwrap()];
     let text: String = (0..8_000).map(|_| word(random.u64() >> 8)).collect();
-    let records = single_record(TIMESTAMP, None, Some(text.as_bytes()));
+    let records = requests::single_record(TIMESTAMP, None, Some(text.as_bytes()));
 
     assert_eq!(case.produce(records.clone()).error_code, 0);
     case.change();
@@ -308,7 +315,10 @@ fn delete_retention(case: &mut Case<'_>) {
     let put = |case: &mut Case<'_>, key: &str, value: Option<&[u8]>| {
         case.batches += 1;
         let time = TIMESTAMP + case.batches * 10;
-        assert_eq!(case.produce(single_record(time, Some(key.as_bytes()), value)).error_code, 0);
+        assert_eq!(
+            case.produce(requests::single_record(time, Some(key.as_bytes()), value)).error_code,
+            0
+        );
     };
 
     for (key, value) in [("old", Some(&b"v"[..])), ("old", None), ("x", Some(b"y"))] {
@@ -380,7 +390,7 @@ fn compacts(case: &mut Case<'_>) {
     // The batches are recent enough for a compaction lag, and each fills a segment.
     let first = now_ms() - 1_000;
     let put = |case: &mut Case<'_>| {
-        let record = single_record(first + 10 * case.batches, Some(b"k"), Some(b"v"));
+        let record = requests::single_record(first + 10 * case.batches, Some(b"k"), Some(b"v"));
         assert_eq!(case.produce(record).error_code, 0);
         case.batches += 1;
     };
@@ -398,7 +408,7 @@ fn compacts(case: &mut Case<'_>) {
 
 /// Lowers `max.message.bytes` to 2,000.
 fn max_message_bytes(case: &mut Case<'_>) {
-    let large = || single_record(TIMESTAMP, None, Some(&[7; 3000]));
+    let large = || requests::single_record(TIMESTAMP, None, Some(&[7; 3000]));
     assert_eq!(case.produce(large()).error_code, 0);
     case.change();
     assert_eq!(case.produce(large()).error_code, MESSAGE_TOO_LARGE);
@@ -420,7 +430,7 @@ fn max_decompressed_message_bytes(case: &mut Case<'_>) {
 
 /// Limits future timestamps to one second.
 fn timestamp_after_max(case: &mut Case<'_>) {
-    let ahead = || single_record(now_ms() + 1_800_000, None, Some(b"v"));
+    let ahead = || requests::single_record(now_ms() + 1_800_000, None, Some(b"v"));
     assert_eq!(case.produce(ahead()).error_code, 0);
     case.change();
     assert_eq!(case.produce(ahead()).error_code, INVALID_TIMESTAMP);
@@ -428,27 +438,27 @@ fn timestamp_after_max(case: &mut Case<'_>) {
 
 /// Limits the age of timestamps to one second. `TIMESTAMP` is years old.
 fn timestamp_before_max(case: &mut Case<'_>) {
-    assert_eq!(case.produce(single_record(TIMESTAMP, None, Some(b"v"))).error_code, 0);
+    assert_eq!(case.produce(requests::single_record(TIMESTAMP, None, Some(b"v"))).error_code, 0);
     case.change();
     assert_eq!(
-        case.produce(single_record(TIMESTAMP, None, Some(b"v"))).error_code,
+        case.produce(requests::single_record(TIMESTAMP, None, Some(b"v"))).error_code,
         INVALID_TIMESTAMP
     );
 }
 
 fn timestamp_type(case: &mut Case<'_>) {
-    let before = case.produce(single_record(TIMESTAMP, None, Some(b"v")));
+    let before = case.produce(requests::single_record(TIMESTAMP, None, Some(b"v")));
     assert_eq!((before.error_code, before.log_append_time_ms), (0, -1));
 
     case.change();
-    let after = case.produce(single_record(TIMESTAMP, None, Some(b"v")));
+    let after = case.produce(requests::single_record(TIMESTAMP, None, Some(b"v")));
     assert!(after.error_code == 0 && after.log_append_time_ms > TIMESTAMP, "{after:?}");
 }
 
 /// Limits validation to the batch header, so that a wrong record length goes unnoticed.
 fn validation(case: &mut Case<'_>) {
     let bad = || {
-        let mut bytes = single_record(TIMESTAMP, None, Some(b"value")).to_vec();
+        let mut bytes = requests::single_record(TIMESTAMP, None, Some(b"value")).to_vec();
         // The record's length follows the batch's header.
         bytes[HEADER_BYTES] = 2;
         update_crc(&mut bytes);

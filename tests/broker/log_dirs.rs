@@ -9,10 +9,8 @@ use std::process::Command;
 use millrace_engine::ProducerStamp;
 use millrace_engine::partition_metadata::read_meta_properties;
 use millrace_net::ErrorCode;
-use millrace_net::messages::alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
+use millrace_requests as requests;
 
 use crate::support::{
     Broker, Cluster, Connection, NodeConfig, PLACED, batch, metrics, millrace, wait_until,
@@ -215,9 +213,7 @@ fn a_reassigned_replica_stops_counting_as_offline_but_its_failed_log_dir_does_no
         second.sample("millrace_partitions_offline")
     });
 
-    let partitions = vec![ReassignablePartition { partition_index: 0, replicas: Some(vec![1]) }];
-    let topics = vec![ReassignableTopic { name: PLACED.to_owned(), partitions }];
-    let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+    let request = requests::reassign(PLACED, Some(vec![1]));
     let response = cluster.node(1).connect().request(&request, 0).unwrap();
     assert_eq!(response.responses[0].partitions[0].error_code, 0);
 

@@ -15,11 +15,12 @@ use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
 };
 use millrace_net::messages::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
+use millrace_requests as requests;
 
 use crate::log_dirs::Dirs;
 use crate::support::{
-    Broker, Cluster, Connection, PLACED, Resource, batch, millrace, now_ms, run, single_record,
-    wait_until, wait_until_eq, wait_with_backoff,
+    Broker, Cluster, Connection, PLACED, Resource, batch, millrace, now_ms, run, wait_until,
+    wait_until_eq, wait_with_backoff,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -118,11 +119,8 @@ impl<B> Node<B> {
         let assignment =
             |id| CreatableReplicaAssignment { partition_index: 0, broker_ids: vec![id] };
         let topic = CreatableTopic {
-            name: "new".to_owned(),
-            num_partitions: -1,
-            replication_factor: factor,
             assignments: broker.map(assignment).into_iter().collect(),
-            configs: Vec::new(),
+            ..requests::topic("new", -1, factor, &[])
         };
         let request =
             CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: true };
@@ -251,7 +249,11 @@ fn a_failed_move_resumes_compaction_and_can_be_repeated() {
         let before = removed();
         wait_with_backoff("records are compacted", || {
             timestamp += 10;
-            node.client.append("t", 0, single_record(timestamp, Some(b"key"), Some(b"value")));
+            node.client.append(
+                "t",
+                0,
+                requests::single_record(timestamp, Some(b"key"), Some(b"value")),
+            );
             removed() > before
         });
     };

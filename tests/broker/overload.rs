@@ -15,15 +15,12 @@ use millrace_net::messages::alter_client_quotas::{
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_configs::DescribeConfigsRequest;
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use millrace_net::messages::leave_group::LeaveGroupRequest;
 use millrace_net::messages::list_groups::ListGroupsRequest;
-use millrace_net::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
 use millrace_net::messages::metadata::MetadataRequest;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use tempfile::TempDir;
 
 use crate::support::{
@@ -98,7 +95,7 @@ impl Node {
     }
 
     fn await_coordinators(&self) {
-        let find = FindCoordinatorRequest { key: "0".to_owned(), ..Default::default() };
+        let find = requests::find_coordinator(requests::GROUP_KEY, "0");
         wait_until("the coordinators are loaded", || {
             let mut connection = self.connect();
             connection.request(&find, 0).unwrap().error_code == 0
@@ -551,9 +548,7 @@ fn batches_that_are_validated_later_keep_their_order_and_can_be_searched() {
     }
     assert_eq!([(); 4].map(|()| connection.acknowledgement().unwrap()), [0, 30, 31, 61]);
 
-    let partition = ListOffsetsPartition { timestamp: now + 17, ..Default::default() };
-    let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions: vec![partition] }];
-    let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+    let request = requests::list_offsets(TOPIC, 0, now + 17);
     let before = node.broker.peak_bytes();
     for _ in 0..20 {
         assert_eq!(connection.request(&request, 4).unwrap().topics[0].partitions[0].offset, 17);

@@ -12,7 +12,7 @@ use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
 };
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
+use millrace_requests as requests;
 
 use crate::support::{Broker, Connection, Resource, batch, wait_until};
 
@@ -95,13 +95,8 @@ fn per_broker_admin_responses_are_consistent() {
         partition_index: index,
         broker_ids: vec![1 + 10_000 * (index % SHARDS)],
     });
-    let topic = CreatableTopic {
-        name: "t".to_owned(),
-        num_partitions: -1,
-        replication_factor: -1,
-        assignments: assignments.collect(),
-        ..CreatableTopic::default()
-    };
+    let topic =
+        CreatableTopic { assignments: assignments.collect(), ..requests::topic("t", -1, -1, &[]) };
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
     assert_eq!(first.request(&request, 5).unwrap().topics[0].error_code, 0);
@@ -124,7 +119,7 @@ fn per_broker_admin_responses_are_consistent() {
         let result = shard.request(&request, 4).unwrap().results.remove(0);
         assert_eq!((result.error_code, result.resource_name), (0, id.to_string()));
 
-        let request = FindCoordinatorRequest { key: "group".to_owned(), ..Default::default() };
+        let request = requests::find_coordinator(requests::GROUP_KEY, "group");
         wait_until("there is a coordinator", || {
             shard.request(&request, 3).unwrap().error_code == 0
         });

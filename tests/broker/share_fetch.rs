@@ -25,6 +25,7 @@ use millrace_net::messages::metadata::MetadataRequest;
 use millrace_net::messages::read_share_group_state::{self as read, ReadShareGroupStateRequest};
 use millrace_net::messages::share_fetch::ShareFetchRequest;
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use millrace_requests as requests;
 use millrace_wire::{PartitionId, Uuid};
 
 use crate::support::{
@@ -389,7 +390,7 @@ fn the_lag_metric_counts_unfinished_records() {
     let topic = create_queue(&mut admin, 1, 0);
 
     // The lookup creates the offsets topic, and the reset creates the group.
-    let find = FindCoordinatorRequest { key: GROUP.to_owned(), ..Default::default() };
+    let find = requests::find_coordinator(requests::GROUP_KEY, GROUP);
     admin.request(&find, 0).unwrap();
     let partitions = vec![AlterShareGroupOffsetsRequestPartition::default()];
     let topics =

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) use self::batches::{HEADER_BYTES, batch, batch_with_body, single_record, update_crc};
+pub(crate) use self::batches::{HEADER_BYTES, batch, batch_with_body, update_crc};
 pub(crate) use self::broker::{Broker, admin_get, metrics, read_addresses, with_settings};
 pub(crate) use self::client::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, fetch_request, produce_request,

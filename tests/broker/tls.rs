@@ -10,10 +10,10 @@ use millrace_engine::ProducerStamp;
 use millrace_io::WallMs;
 use millrace_net::Request;
 use millrace_net::header::{read_response, request_frame};
-use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use millrace_net::messages::metadata::MetadataRequest;
 use millrace_net::messages::sasl_authenticate::SaslAuthenticateRequest;
 use millrace_net::messages::sasl_handshake::SaslHandshakeRequest;
+use millrace_requests as requests;
 use millrace_tls::keystore::{Passwords, read_trusted};
 use millrace_tls::make::{Authority, Purpose};
 use millrace_tls::{
@@ -88,13 +88,7 @@ impl TlsClient {
 
     /// Creates the topic `t`.
     fn create_topic(&mut self) {
-        let topic = CreatableTopic {
-            name: "t".to_owned(),
-            num_partitions: 1,
-            replication_factor: 1,
-            ..CreatableTopic::default()
-        };
-        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        let request = requests::create_topic(requests::topic("t", 1, 1, &[]));
         assert_eq!(self.request(&request, 5).unwrap().topics[0].error_code, 0);
     }
 

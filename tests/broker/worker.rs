@@ -3,7 +3,9 @@
 //!
 //! The `faults` feature of io/uring injects the panic. A panic on any other thread would abort the process.
 
-use crate::support::{ANY_PORT, Broker, Connection, Resource, millrace, single_record, wait_until};
+use millrace_requests as requests;
+
+use crate::support::{ANY_PORT, Broker, Connection, Resource, millrace, wait_until};
 
 const KEYS: usize = 5;
 const BATCHES: usize = 40;
@@ -18,7 +20,7 @@ fn fill(connection: &mut Connection, topic: &str) {
         connection.append(
             topic,
             0,
-            single_record(timestamp, Some(key.as_bytes()), Some(&[7; 100])),
+            requests::single_record(timestamp, Some(key.as_bytes()), Some(&[7; 100])),
         );
     }
 

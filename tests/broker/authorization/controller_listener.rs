@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use millrace_net::messages::add_raft_voter::AddRaftVoterRequest;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller};
 use millrace_net::messages::broker_registration::BrokerRegistrationRequest;
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::describe_configs::DescribeConfigsRequest;
 use millrace_net::messages::envelope::EnvelopeRequest;
 use millrace_net::messages::fetch_snapshot::FetchSnapshotRequest;
+use millrace_requests as requests;
 use tempfile::TempDir;
 
 use super::access::{AUTHORIZER, LOGIN, responds};
@@ -97,8 +97,7 @@ fn an_anonymous_peer_can_neither_administer_nor_read_a_single_node() {
         let probed = connect().request(&ApiVersionsRequest { caller, ..greeting() }, 3).unwrap();
         assert_eq!(probed.responder.cluster_id, "");
 
-        let delete =
-            DeleteTopicsRequest { topic_names: vec!["t".to_owned()], ..Default::default() };
+        let delete = requests::delete_topic("t", 0);
         assert!(connect().request(&delete, 1).is_err());
         assert_eq!(client.fetch("t", 0, 0).unwrap().error_code, 0);
     }

@@ -6,12 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_replication::random::Random;
+use millrace_requests as requests;
 use serde_json::{Value, json};
 
 use super::broker::{CliBroker, column, text};
-use crate::support::{
-    Connection, PRODUCE_VERSION, batch, now_ms, produce_request, single_record, wait_until,
-};
+use crate::support::{Connection, PRODUCE_VERSION, batch, now_ms, produce_request, wait_until};
 
 /// Starts a broker that updates the figures of its topics often.
 pub(super) fn start() -> CliBroker {
@@ -169,7 +168,8 @@ fn merging_is_predicted_from_timestamps_in_whole_seconds() {
     let mut random = Random::new(1);
     let mut agents: Vec<_> = (0..AGENTS).map(|_| broker.connect()).collect();
     for number in 0..LINES {
-        let records = single_record(now_ms() / 1_000 * 1_000, None, Some(line(number).as_bytes()));
+        let records =
+            requests::single_record(now_ms() / 1_000 * 1_000, None, Some(line(number).as_bytes()));
         let index = i32::try_from(random.u32() % PARTITIONS).unwrap();
         let mut request = produce_request("plain", index, records.clone());
         request.topic_data.extend(produce_request("merged", index, records).topic_data);

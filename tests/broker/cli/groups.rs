@@ -2,18 +2,12 @@
 
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::join_group::{
     JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
 };
 use millrace_net::messages::leave_group::LeaveGroupRequest;
-use millrace_net::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use millrace_requests as requests;
 use serde_json::json;
 
 use super::broker::{CliBroker, text};
@@ -22,21 +16,8 @@ use crate::support::{Connection, wait_until, with_settings};
 /// Commits an offset as a consumer with manual assignment does.
 pub(super) fn commit(broker: &CliBroker, group: &str, topic: &str, committed_offset: i64) {
     let mut connection = broker.connect();
-    let find = FindCoordinatorRequest { key: group.to_owned(), ..Default::default() };
-    let request = OffsetCommitRequest {
-        group_id: group.to_owned(),
-        generation_id_or_member_epoch: -1,
-        topics: vec![OffsetCommitRequestTopic {
-            name: topic.to_owned(),
-            partitions: vec![OffsetCommitRequestPartition {
-                partition_index: 0,
-                committed_offset,
-                ..Default::default()
-            }],
-            ..Default::default()
-        }],
-        ..Default::default()
-    };
+    let find = requests::find_coordinator(requests::GROUP_KEY, group);
+    let request = requests::commit_offset(group, topic, 0, committed_offset);
 
     // The first request creates the offsets topic, and gets a retriable error until it exists.
     wait_until("the offset is committed", || {
@@ -55,11 +36,7 @@ fn lag_counts_no_deleted_records() {
     broker.ok(&["produce", "t", "--partition", "0"], b"1\n2\n3\n4\n5\n");
     commit(&broker, "readers", "t", 1);
 
-    let topic = DeleteRecordsTopic {
-        name: "t".to_owned(),
-        partitions: vec![DeleteRecordsPartition { partition_index: 0, offset: 3 }],
-    };
-    let delete = DeleteRecordsRequest { topics: vec![topic], timeout_ms: 10_000 };
+    let delete = requests::delete_records("t", 0, 3, 10_000);
     let deleted = broker.connect().request(&delete, 1).unwrap();
     assert_eq!(deleted.topics[0].partitions[0].low_watermark, 3);
 

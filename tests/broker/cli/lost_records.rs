@@ -4,10 +4,11 @@ use std::io::{Read as _, Write as _};
 
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use serde_json::json;
 
 use super::broker::{CliBroker, text};
-use crate::support::{Connection, now_ms, produce_request, single_record, wait_until};
+use crate::support::{Connection, now_ms, produce_request, wait_until};
 
 /// Starts a broker that publishes its figures often.
 fn start() -> CliBroker {
@@ -40,7 +41,7 @@ fn every_final_rejection_names_its_topic_client_and_cause() {
     broker.query("topic create keyed --config cleanup.policy=compact");
     broker.query("topic create silent --config cleanup.policy=compact");
     let connect = || Connection::open_as(broker.listen.parse().unwrap(), "web-17").unwrap();
-    let line = |timestamp| single_record(timestamp, None, Some(&[b'x'; 200]));
+    let line = |timestamp| requests::single_record(timestamp, None, Some(&[b'x'; 200]));
 
     let mut client = connect();
     for _ in 0..30 {
@@ -103,7 +104,8 @@ fn a_rejection_for_the_id_of_a_deleted_topic_has_its_name() {
     let topic = topics.iter().find(|topic| topic.name.as_deref() == Some("gone")).unwrap();
     client.delete_topic("gone");
 
-    let mut request = produce_request("", 0, single_record(now_ms(), None, Some(b"line")));
+    let mut request =
+        produce_request("", 0, requests::single_record(now_ms(), None, Some(b"line")));
     request.topic_data[0].topic_id = topic.topic_id;
     client.request(&request, 13).unwrap();
 

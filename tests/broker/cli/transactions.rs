@@ -8,9 +8,9 @@ use millrace_net::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
 use millrace_net::messages::end_txn::EndTxnRequest;
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 
 use super::broker::{CliBroker, run, spawn, text};
 use crate::support::{Connection, Process, now_ms, produce_request, wait_for, wait_until};
@@ -31,7 +31,7 @@ fn until_accepted(mut attempt: impl FnMut() -> i16) {
 impl Producer {
     pub(super) fn new(broker: &CliBroker, id: &str) -> Self {
         let mut connection = broker.connect();
-        let find = FindCoordinatorRequest { key: id.to_owned(), key_type: 1, ..Default::default() };
+        let find = requests::find_coordinator(requests::TRANSACTION_KEY, id);
         until_accepted(|| connection.request(&find, 3).unwrap().error_code);
 
         let init = InitProducerIdRequest {

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use millrace_groups::partition_of;
 use millrace_groups::snapshot_file::{SNAPSHOT_FILE, TRAILER_BYTES, Trailer};
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
+use millrace_requests as requests;
 
 use super::NODES;
 use crate::groups::{COMMIT_VERSION, commit_all, committed};
@@ -24,7 +24,7 @@ fn on_coordinator<T>(
 }
 
 fn create_internal_topic(cluster: &Cluster, key_type: i8) {
-    let request = FindCoordinatorRequest { key: "g".to_owned(), key_type, ..Default::default() };
+    let request = requests::find_coordinator(key_type, "g");
     on_coordinator(cluster, |connection| {
         (connection.request(&request, 2).ok()?.error_code == 0).then_some(())
     });

@@ -1,11 +1,12 @@
 //! What a cluster does without settings, and with files that differ.
 
 use millrace_net::ErrorCode;
-use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
+use millrace_requests as requests;
 
 use crate::support::{
     Broker, Cluster, Connection, NodeConfig, Resource, concurrently, reserve_address,
-    single_record, wait_for_value, wait_until_eq,
+    wait_for_value, wait_until_eq,
 };
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -13,14 +14,8 @@ const MONTH_MS: &str = "2592000000";
 
 /// Creates a topic with the default number of replicas, and returns that number.
 fn create_with_defaults(connection: &mut Connection, name: &str) -> i16 {
-    let topic = CreatableTopic {
-        name: name.to_owned(),
-        num_partitions: -1,
-        replication_factor: -1,
-        ..CreatableTopic::default()
-    };
-    let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
+    let topic = requests::topic(name, -1, -1, &[]);
+    let request = CreateTopicsRequest { timeout_ms: 30_000, ..requests::create_topic(topic) };
 
     let created = wait_for_value(
         "the topic is created",
@@ -92,7 +87,7 @@ fn only_a_topic_with_three_replicas_needs_two_in_sync() {
     cluster.client().await_state("two", 1, 1);
 
     let error_of = |topic| {
-        let record = single_record(0, None, Some(b"line"));
+        let record = requests::single_record(0, None, Some(b"line"));
         cluster.node(1).connect().produce(topic, 0, record).unwrap().error_code
     };
     assert_eq!(error_of("three"), ErrorCode::NotEnoughReplicas.code());
@@ -130,7 +125,7 @@ fn a_timestamp_from_the_future_is_rejected_only_by_an_explicit_limit() {
     connection.create_topic("limited", 1, &[("message.timestamp.after.max.ms", "3600000")]);
 
     let errors = ["default", "limited"].map(|topic| {
-        let record = single_record(i64::MAX, None, Some(b"line"));
+        let record = requests::single_record(i64::MAX, None, Some(b"line"));
         connection.produce(topic, 0, record).unwrap().error_code
     });
     assert_eq!(errors, [0, ErrorCode::InvalidTimestamp.code()]);

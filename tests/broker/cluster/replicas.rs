@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use millrace_engine::ProducerStamp;
-use millrace_net::messages::elect_leaders::ElectLeadersRequest;
+use millrace_requests as requests;
 
 use crate::support::{
     Cluster, Connection, PLACED, PartitionState, Resource, batch, wait_until, wait_until_eq,
@@ -24,8 +24,7 @@ fn elect_uncleanly(cluster: &mut Cluster, broker: i32) {
     cluster.node_mut(broker).restart();
 
     let first = cluster.node(1);
-    let unclean =
-        ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 1_000 };
+    let unclean = requests::elect_uncleanly();
     wait_until_eq("the state", Some(PartitionState { leader: broker, in_sync: 1 }), || {
         let _ = Connection::open(first.address)
             .and_then(|mut connection| connection.request(&unclean, 2));

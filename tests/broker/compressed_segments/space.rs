@@ -4,12 +4,12 @@ use std::path::Path;
 
 use millrace_engine::ProducerStamp;
 use millrace_net::ErrorCode;
+use millrace_requests as requests;
 
 use super::{SETTING, TOPIC, append, await_compressed, config, files, read_from, start, value_at};
 use crate::full_disk::occupy;
 use crate::support::{
-    Broker, Cluster, Filesystem, Resource, Volume, batch, corrupt_middle, single_record,
-    wait_until, with_settings,
+    Broker, Cluster, Filesystem, Resource, Volume, batch, corrupt_middle, wait_until, with_settings,
 };
 
 /// Returns all output of a command.
@@ -23,7 +23,8 @@ fn store(broker: &Broker, dir: &Path, megabytes: i64) {
     let mut connection = broker.connect();
     for offset in 0..10 * megabytes {
         let key = offset.to_be_bytes();
-        let records = single_record(crate::support::now_ms(), Some(&key), Some(&value_at(offset)));
+        let records =
+            requests::single_record(crate::support::now_ms(), Some(&key), Some(&value_at(offset)));
         connection.append_with_retries(TOPIC, 0, &records);
         if offset % 100 == 99 {
             await_compressed(dir);
@@ -79,7 +80,11 @@ fn a_compaction_that_would_fill_the_disk_waits_until_there_is_room() {
         let report = cli(&broker, "doctor");
         report.contains("work-awaits-room") && report.contains("originals-exceed-disk")
     });
-    broker.connect().append("orders", 0, single_record(crate::support::now_ms(), Some(b"k"), None));
+    broker.connect().append(
+        "orders",
+        0,
+        requests::single_record(crate::support::now_ms(), Some(b"k"), None),
+    );
 
     std::fs::remove_file(volume.path().join("ballast")).unwrap();
     broker.wait_for_log("the compaction no longer waits for disk space");
@@ -96,7 +101,8 @@ fn compactions_that_fit_only_singly_leave_a_fifth_of_the_disk_free() {
     let mut connection = broker.connect();
     for offset in 0..400_i64 {
         let key = offset.to_be_bytes();
-        let records = single_record(crate::support::now_ms(), Some(&key), Some(&value_at(offset)));
+        let records =
+            requests::single_record(crate::support::now_ms(), Some(&key), Some(&value_at(offset)));
         (0..2).for_each(|index| connection.append_with_retries(TOPIC, index, &records));
     }
     wait_until("both partitions are compressed", || {

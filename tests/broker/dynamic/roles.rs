@@ -3,11 +3,11 @@
 use millrace_net::ErrorCode;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponsePartition,
 };
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use millrace_requests as requests;
 
 use crate::support::{Broker, Connection, Resource, fetch_request, reserve_address, wait_until};
 
@@ -121,7 +121,7 @@ fn brokers_beside_a_separate_controller_respond_as_in_kafka() {
 
     // Without a controller the offsets topic cannot be created, and the connection stays usable.
     controller.kill();
-    let request = FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() };
+    let request = requests::find_coordinator(requests::GROUP_KEY, "g");
     let response = client.request(&request, 3).unwrap();
     assert_eq!(response.error_code, ErrorCode::CoordinatorNotAvailable.code());
     assert_eq!(partitions(&mut client, 1).len(), 3);

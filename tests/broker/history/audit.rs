@@ -7,11 +7,11 @@ use millrace_mirror::protocol;
 use millrace_net::Request;
 use millrace_net::api_versions::advertised;
 use millrace_net::messages::create_delegation_token::CreateDelegationTokenRequest;
-use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use millrace_net::messages::expire_delegation_token::ExpireDelegationTokenRequest;
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::renew_delegation_token::RenewDelegationTokenRequest;
+use millrace_requests as requests;
 use socket2::{Domain, Socket, Type};
 
 use super::{await_line, lines_with, start_cluster};
@@ -69,18 +69,9 @@ fn a_single_node_tells_who_deleted_a_topic_however_often() {
     let broker = start(dir.path());
     let mut alice = alice(&broker);
 
-    let topic = CreatableTopic {
-        name: "t".to_owned(),
-        num_partitions: 2,
-        replication_factor: -1,
-        ..Default::default()
-    };
     for validate_only in [true, false, false, false] {
-        let request = CreateTopicsRequest {
-            topics: vec![topic.clone()],
-            validate_only,
-            ..Default::default()
-        };
+        let topic = requests::topic("t", 2, -1, &[]);
+        let request = CreateTopicsRequest { validate_only, ..requests::create_topic(topic) };
         let topic_id = alice.request(&request, 7).unwrap().topics[0].topic_id;
         let topics = vec![DeleteTopicState { name: None, topic_id }];
         alice.request(&DeleteTopicsRequest { topics, ..Default::default() }, 6).unwrap();
@@ -165,9 +156,8 @@ fn check<R: Request>(broker: &Broker, request: R, change: &str) {
 #[test]
 fn requests_about_nodes_and_replicas_are_logged_with_their_outcomes() {
     use millrace_net::messages::{
-        alter_configs as configs, alter_partition_reassignments as reassign,
-        alter_replica_log_dirs as dirs, remove_raft_voter, unregister_broker,
-        unregister_controller, update_features as features,
+        alter_configs as configs, alter_replica_log_dirs as dirs, remove_raft_voter,
+        unregister_broker, unregister_controller, update_features as features,
     };
 
     let dir = tempfile::tempdir().unwrap();
@@ -187,10 +177,7 @@ fn requests_about_nodes_and_replicas_are_logged_with_their_outcomes() {
     let request = protocol::Request { name: "m".to_owned(), action: protocol::Action::Pause };
     check(broker, request.encode(), "has not paused mirror m");
 
-    let partitions =
-        vec![reassign::ReassignablePartition { partition_index: 0, replicas: Some(vec![1]) }];
-    let topics = vec![reassign::ReassignableTopic { name: name(), partitions }];
-    let request = reassign::AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+    let request = requests::reassign(&name(), Some(vec![1]));
     check(broker, request, "reassigned t-0 to the brokers [1]");
 
     let topics = vec![dirs::AlterReplicaLogDirTopic { name: name(), partitions: vec![0] }];
@@ -243,7 +230,7 @@ fn requests_about_groups_and_transactions_are_logged_with_their_outcomes() {
         leave::LeaveGroupRequest { group_id: "g".to_owned(), members, ..Default::default() };
     check(broker, request, "has not removed member \"i\" from group \"g\"");
 
-    let lookup = FindCoordinatorRequest { key: "x".to_owned(), key_type: 1, ..Default::default() };
+    let lookup = requests::find_coordinator(requests::TRANSACTION_KEY, "x");
     broker.connect().request(&lookup, 3).unwrap();
     let request = init::InitProducerIdRequest {
         transactional_id: Some("x".to_owned()),
@@ -290,9 +277,7 @@ fn every_logger_has_debug_lines_and_none_has_a_secret() {
         wait_until(&message, || nodes.iter().any(|node| node.has_logged(&message)));
     }
 
-    alice
-        .request(&FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() }, 3)
-        .unwrap();
+    alice.request(&requests::find_coordinator(requests::GROUP_KEY, "g"), 3).unwrap();
     for logger in millrace_logging::target::ALL {
         wait_until(logger, || {
             nodes.iter().any(|node| node.has_logged(&format!("DEBUG {logger}:")))

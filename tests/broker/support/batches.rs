@@ -28,13 +28,6 @@ pub(crate) fn batch<V: AsRef<[u8]>>(
     builder.build().unwrap()
 }
 
-/// Builds a batch of one record.
-pub(crate) fn single_record(timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Bytes {
-    let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(timestamp, key, value, &[]);
-    builder.build().unwrap()
-}
-
 /// Builds a batch from an arbitrary body and a valid header that declares one record.
 pub(crate) fn batch_with_body(codec: Codec, body: &[u8]) -> Bytes {
     let template = batch(ProducerStamp::default(), ["x"]);

@@ -11,25 +11,17 @@ use millrace_net::header::read_response;
 use millrace_net::messages::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
-use millrace_net::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use millrace_net::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use millrace_net::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, AlterableConfig,
     IncrementalAlterConfigsRequest,
 };
-use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponse};
-use millrace_net::messages::produce::{
-    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
-};
+use millrace_net::messages::produce::{PartitionProduceResponse, ProduceRequest};
 use millrace_net::messages::sasl_authenticate::SaslAuthenticateResponse;
+use millrace_requests as requests;
 use millrace_sasl::{Mechanism, Secret};
 
 use super::wait_until_eq;
@@ -147,56 +139,27 @@ impl Connection {
 
     /// Creates a topic; `configs` are names and values.
     pub(crate) fn create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-        let topic = CreatableTopic {
-            name: name.to_owned(),
-            num_partitions: partitions,
-            replication_factor: 1,
-            configs: topic_configs(configs),
-            ..CreatableTopic::default()
-        };
-        let request = CreateTopicsRequest {
-            topics: vec![topic],
-            timeout_ms: 30_000,
-            ..CreateTopicsRequest::default()
-        };
-
+        let topic = requests::topic(name, partitions, 1, configs);
+        let request = CreateTopicsRequest { timeout_ms: 30_000, ..requests::create_topic(topic) };
         let created = self.request(&request, 5).unwrap();
         assert_eq!(created.topics[0].error_code, 0, "{:?}", created.topics[0].error_message);
     }
 
     /// Deletes a topic.
     pub(crate) fn delete_topic(&mut self, name: &str) {
-        let request = DeleteTopicsRequest {
-            topic_names: vec![name.to_owned()],
-            timeout_ms: 30_000,
-            ..DeleteTopicsRequest::default()
-        };
-
-        let deleted = self.request(&request, 5).unwrap();
+        let deleted = self.request(&requests::delete_topic(name, 30_000), 5).unwrap();
         assert_eq!(deleted.responses[0].error_code, 0, "{:?}", deleted.responses[0].error_message);
     }
 
     /// Moves a partition's log start.
     pub(crate) fn delete_records(&mut self, topic: &str, partition_index: i32, offset: i64) {
-        let topic = DeleteRecordsTopic {
-            name: topic.to_owned(),
-            partitions: vec![DeleteRecordsPartition { partition_index, offset }],
-        };
-        let request = DeleteRecordsRequest { topics: vec![topic], timeout_ms: 30_000 };
-
-        let deleted = self.request(&request, 1).unwrap();
-        assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
+        let request = requests::delete_records(topic, partition_index, offset, 30_000);
+        assert_eq!(self.request(&request, 1).unwrap().topics[0].partitions[0].error_code, 0);
     }
 
     /// The id of a new idempotent producer.
     pub(crate) fn producer_id(&mut self) -> i64 {
-        let request = InitProducerIdRequest {
-            transactional_id: None,
-            transaction_timeout_ms: 60_000,
-            ..InitProducerIdRequest::default()
-        };
-
-        let response = self.request(&request, 2).unwrap();
+        let response = self.request(&requests::init_producer_id(), 2).unwrap();
         assert_eq!(response.error_code, 0);
         response.producer_id
     }
@@ -331,14 +294,6 @@ impl Connection {
     }
 }
 
-pub(super) fn topic_configs(configs: &[(&str, &str)]) -> Vec<CreatableTopicConfig> {
-    let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
-        name: (*name).to_owned(),
-        value: Some((*value).to_owned()),
-    };
-    configs.iter().map(config).collect()
-}
-
 /// Reads a frame, including its length prefix.
 pub(crate) fn read_frame(stream: &mut impl Read) -> std::io::Result<Vec<u8>> {
     let mut length = [0; 4];
@@ -359,16 +314,7 @@ fn io_error(error: millrace_client::Error) -> std::io::Error {
 
 /// A request that produces one batch to one partition, acks=all.
 pub(crate) fn produce_request(topic: &str, partition: i32, records: Bytes) -> ProduceRequest {
-    ProduceRequest {
-        acks: -1,
-        timeout_ms: 30_000,
-        topic_data: vec![TopicProduceData {
-            name: topic.to_owned(),
-            partition_data: vec![PartitionProduceData { index: partition, records: Some(records) }],
-            ..TopicProduceData::default()
-        }],
-        ..ProduceRequest::default()
-    }
+    requests::produce(topic, partition, records, 30_000)
 }
 
 /// A fetch without a session, of up to 8 MiB, from the same offset of each partition. It waits up

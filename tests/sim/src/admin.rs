@@ -10,12 +10,12 @@ use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_net::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use millrace_net::{ApiKey, ErrorCode};
+use millrace_requests as requests;
 use millrace_world::{Rng, World};
 
 use crate::consumer::{EARLIEST, LATEST, list_offsets, listed_offset};
 use crate::link::{Link, error_of};
 use crate::oracle::{Contract, Oracle, TopicPartition};
-use crate::requests;
 
 /// A topic to create.
 #[derive(Clone, Debug)]

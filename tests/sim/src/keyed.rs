@@ -20,11 +20,11 @@ use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest}
 use millrace_net::messages::fetch::{FetchRequest, PartitionData};
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::{PartitionProduceResponse, ProduceRequest};
+use millrace_requests as requests;
 use millrace_world::{Rng, World};
 
 use crate::link::{Link, error_of};
 use crate::plan::{DURABILITY, MS, has_default_durability};
-use crate::requests;
 
 /// The topic's name.
 const TOPIC: &str = "keyed";

@@ -26,7 +26,6 @@ pub mod plan;
 pub mod plant;
 pub mod producer;
 pub mod record;
-pub mod requests;
 pub mod run;
 pub mod setup;
 pub mod transactional;

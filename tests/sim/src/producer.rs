@@ -16,13 +16,13 @@ use millrace_net::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse,
     TopicProduceData,
 };
+use millrace_requests as requests;
 use millrace_world::{Rng, World};
 
 use crate::link::{Link, error_of};
 use crate::oracle::{Contract, Guarantee, Oracle, TopicPartition};
 use crate::plan::Plant;
 use crate::record::{self, RecordId};
-use crate::requests;
 
 /// The timestamp of all records is a day before the run starts, so that no clock jump puts it too
 /// far into the future.

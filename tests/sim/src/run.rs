@@ -1,5 +1,6 @@
 //! Executes a seed's plan to its end, with all clients and checkers.
 
+use millrace_requests as requests;
 use millrace_world::{ClientId, FailingOp, Faults, Next, Rng};
 
 use crate::admin::{Admin, AdminResult, Task};
@@ -14,7 +15,6 @@ use crate::oracle::{Oracle, TopicPartition};
 use crate::outcome::Outcome;
 use crate::plan::{self, Event, MS, Plan, Plant};
 use crate::producer::Producer;
-use crate::requests;
 use crate::transactional::{History, LEDGER_TOPIC, Transactional};
 
 /// How long the clients may go without progress after the faults have ended.

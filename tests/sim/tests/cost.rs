@@ -21,8 +21,8 @@ use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use millrace_replication::visits;
+use millrace_requests as requests;
 use millrace_sim::cluster::cost::MeasuredCluster;
-use millrace_sim::requests;
 
 /// The number of topics, ACLs and quotas in large metadata.
 const LARGE: usize = 2_000;

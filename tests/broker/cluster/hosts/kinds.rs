@@ -9,13 +9,14 @@ use millrace_io::WallMs;
 use millrace_quorum::{METADATA_DIRECTORY, snapshot};
 use millrace_replication::control::{Voter, kraft_version, kraft_voters};
 use millrace_replication::{BrokerId, Image, ImageDraft};
+use millrace_requests as requests;
 use millrace_wire::Uuid;
 use tempfile::TempDir;
 
 use super::LINK;
 use crate::support::{
     Broker, Client, Connection, MILLRACE, Network, PLACED, await_formed, concurrently, millrace,
-    now_ms, run, single_record, with_settings,
+    now_ms, run, with_settings,
 };
 
 const CLUSTER_ID: &str = "c2VwYXJhdGUtaG9zdHMtMQ";
@@ -76,7 +77,11 @@ impl Site {
     /// Waits until the broker on a host has a record acknowledged by so many replicas. Its name may not resolve.
     fn write(&self, host: usize, in_sync: usize) {
         let mut leader = Connection::open(self.address(host)).unwrap();
-        leader.append_with_retries(PLACED, 0, &single_record(now_ms(), None, Some(b"value")));
+        leader.append_with_retries(
+            PLACED,
+            0,
+            &requests::single_record(now_ms(), None, Some(b"value")),
+        );
         assert_eq!(self.client(host).state(PLACED, 0).unwrap().in_sync, in_sync);
     }
 

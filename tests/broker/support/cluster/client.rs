@@ -8,12 +8,10 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
 };
-use millrace_net::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
+use millrace_net::messages::list_offsets::ListOffsetsRequest;
 use millrace_net::messages::metadata::{MetadataResponse, MetadataResponsePartition};
+use millrace_requests as requests;
 
-use crate::support::client::topic_configs;
 use crate::support::{Connection, batch, wait_for_value, wait_until_eq};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,13 +34,7 @@ impl Client {
     /// Creates a topic with three replicas.
     #[track_caller]
     pub(crate) fn create_topic(&self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-        self.create(CreatableTopic {
-            name: name.to_owned(),
-            num_partitions: partitions,
-            replication_factor: 3,
-            assignments: Vec::new(),
-            configs: topic_configs(configs),
-        });
+        self.create(requests::topic(name, partitions, 3, configs));
     }
 
     /// Creates a topic with one partition on these brokers, the first of which leads.
@@ -50,11 +42,8 @@ impl Client {
     pub(crate) fn create_topic_on(&self, name: &str, replicas: &[i32], configs: &[(&str, &str)]) {
         let broker_ids = replicas.to_vec();
         self.create(CreatableTopic {
-            name: name.to_owned(),
-            num_partitions: -1,
-            replication_factor: -1,
             assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
-            configs: topic_configs(configs),
+            ..requests::topic(name, -1, -1, configs)
         });
         self.await_state(name, replicas[0], replicas.len());
     }
@@ -199,10 +188,10 @@ fn fetch_values(
 pub(crate) fn has_open_replica(node: SocketAddr, topic: &str, partition_index: i32) -> bool {
     const DEBUGGER: i32 = -2;
     const EARLIEST: i64 = -2;
-    let partition =
-        ListOffsetsPartition { partition_index, current_leader_epoch: -1, timestamp: EARLIEST };
-    let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions: vec![partition] }];
-    let request = ListOffsetsRequest { replica_id: DEBUGGER, topics, ..Default::default() };
+    let request = ListOffsetsRequest {
+        replica_id: DEBUGGER,
+        ..requests::list_offsets(topic, partition_index, EARLIEST)
+    };
 
     let response =
         Connection::open(node).and_then(|mut connection| connection.request(&request, 8));

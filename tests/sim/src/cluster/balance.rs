@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use millrace_replication::image::Partition;
 use millrace_replication::{BrokerId, ResourceType};
+use millrace_requests as requests;
 use millrace_shard::setup::Setup;
 
 use super::controller::{self, TOPIC};
@@ -24,7 +25,6 @@ use super::terms::{Control, Scenario};
 use super::tier::EARLY_MS;
 use super::{Cluster, MS, Parameters, REPLICAS, SECOND, rules};
 use crate::outcome::Outcome;
-use crate::requests;
 
 /// The partitions of the clients' topic, which four and five nodes can share equally.
 pub(super) const BUSY_PARTITIONS: i32 = 20;
@@ -346,7 +346,7 @@ impl Run {
 
     /// Writes batches to an idle partition, and remembers its log.
     fn fill(&mut self, topic: &'static str, index: i32, mut batches: usize) -> Checked {
-        let batch = requests::batch(EARLY_MS, None, Some(&[7; BATCH_BYTES]));
+        let batch = requests::single_record(EARLY_MS, None, Some(&[7; BATCH_BYTES]));
         let request = requests::produce(topic, index, batch, 5_000);
 
         let deadline = self.cluster.now + 20 * SECOND;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use millrace_io::ShardId;
 use millrace_net::Request;
 use millrace_replication::{Image, Principal};
+use millrace_requests as requests;
 use millrace_shard::Shard;
 use millrace_shard::metrics::counters::Counters;
 use millrace_shard::setup::{OffsetFileIntervals, Setup};
@@ -20,7 +21,6 @@ use super::terms::{Control, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, HEALING_NS, MS, Parameters};
 use crate::plan::many_shards;
-use crate::requests;
 
 /// A function that runs one turn of a shard and measures it.
 pub type Measure = fn(&mut dyn FnMut());

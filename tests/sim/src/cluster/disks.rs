@@ -4,12 +4,12 @@
 
 use millrace_replication::BrokerId;
 use millrace_replication::image::Partition;
+use millrace_requests as requests;
 
 use super::node::id_of;
 use super::script::Script as _;
 use super::terms::Control;
 use super::{Cluster, MS, SECOND};
-use crate::requests;
 
 /// The time in which followers learn the high watermark and every node checkpoints it.
 const CHECKPOINTED_NS: u64 = 3 * SECOND;

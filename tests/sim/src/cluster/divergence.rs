@@ -5,6 +5,7 @@
 
 use millrace_engine::Log;
 use millrace_replication::loss::Losses;
+use millrace_requests as requests;
 
 use super::links::{TOPIC, produce};
 use super::node::leader_index;
@@ -14,7 +15,6 @@ use super::tier::Checked;
 use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
 use crate::moves;
-use crate::requests;
 
 /// The machines of the replicas, in the order in which they are elected. The controller has none.
 const A: usize = 1;

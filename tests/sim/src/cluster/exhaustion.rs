@@ -4,13 +4,13 @@
 use millrace_io::ListenerId;
 use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use millrace_requests as requests;
 
 use super::node::id_of;
 use super::script::Script as _;
 use super::terms::{Control, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, Parameters, Plant, SECOND, controller};
-use crate::requests;
 
 /// Each node's `RLIMIT_NOFILE`. There are more partitions, and more clients.
 const DESCRIPTORS: usize = 160;
@@ -50,7 +50,7 @@ fn create_topic(cluster: &mut Cluster, leader: usize) -> Result<(), String> {
 }
 
 fn write_to_all_partitions(cluster: &mut Cluster, leader: usize) -> Result<(), String> {
-    let batch = requests::batch(0, None, Some(b"value"));
+    let batch = requests::single_record(0, None, Some(b"value"));
     let partitions =
         (0..PARTITIONS).map(|index| PartitionProduceData { index, records: Some(batch.clone()) });
     let topic = TopicProduceData {

@@ -10,12 +10,12 @@ use std::path::PathBuf;
 
 use millrace_engine::segment::file_name;
 use millrace_engine::{BatchIter, BatchView, Offset, OpenBatch};
+use millrace_requests as requests;
 
 use super::node::{Node, id_of, leader_index};
 use super::script::{Script, Target};
 use super::terms::Scenario;
 use super::{Cluster, Parameters, Plant, REPLICAS, SECOND};
-use crate::requests;
 use crate::{compression, moves};
 
 const TOPIC: &str = "gaps";
@@ -159,7 +159,8 @@ impl Run {
 
     /// Writes a value or a tombstone until it is acknowledged, and updates the expected state.
     fn write(&mut self, key: u8, value: Option<u8>) -> Result<(), String> {
-        let batch = requests::batch(1, Some(&[key]), value.as_ref().map(std::slice::from_ref));
+        let batch =
+            requests::single_record(1, Some(&[key]), value.as_ref().map(std::slice::from_ref));
         let request = requests::produce(TOPIC, 0, batch, 5_000);
 
         apply(&mut self.expected, key, value);

@@ -6,6 +6,7 @@ use millrace_net::messages::create_topics::{CreatableTopic, CreateTopicsRequest}
 use millrace_net::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use millrace_net::messages::fetch::FetchRequest;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 
 use super::node::{id_of, leader_index};
 use super::script::Script as _;
@@ -13,7 +14,6 @@ use super::terms::{Control, Parameters, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
 use crate::oracle::Contract;
-use crate::requests;
 
 const NODES: usize = 4;
 const OBSERVER: usize = 0;
@@ -67,7 +67,7 @@ fn limit_downloads(cluster: &mut Cluster, node: usize) {
 }
 
 pub(super) fn produce(cluster: &mut Cluster, leader: usize, value: &[u8]) -> Result<(), String> {
-    let batch = requests::batch(1, None, Some(value));
+    let batch = requests::single_record(1, None, Some(value));
     let request = ProduceRequest { acks: 1, ..requests::produce(TOPIC, 0, batch, 5_000) };
     cluster.call_node(leader, &request, 9).map(drop)
 }

@@ -8,13 +8,13 @@ use millrace_net::messages::create_topics::CreateTopicsRequest;
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use millrace_replication::Image;
 use millrace_replication::controller::{ELR_VERSION, KRAFT_VERSION};
+use millrace_requests as requests;
 use millrace_wire::Uuid;
 use millrace_world::Rng;
 
 use super::Parameters;
 use super::controller::{PARTITIONS, TOPIC};
 use super::node::id_of;
-use crate::requests;
 use crate::{compression, moves};
 
 /// The kind of a request in flight.

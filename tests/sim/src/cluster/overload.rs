@@ -15,8 +15,8 @@ use super::node::{Node, id_of};
 use super::script::Script as _;
 use super::{Cluster, HEALING_NS, MS, Parameters, Plant, REPLICAS, SECOND};
 use crate::link::Socket;
-use crate::requests;
 use crate::setup;
+use millrace_requests as requests;
 
 const TOPIC: &str = "overload";
 /// The interval at which the clients send and read.

@@ -3,13 +3,13 @@
 use millrace_engine::{BatchBuilder, BatchSpec, ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
 use millrace_net::messages::list_groups::ListGroupsRequest;
+use millrace_requests as requests;
 use millrace_world::DiskStall;
 
 use super::node::{id_of, leader_index};
 use super::script::Script as _;
 use super::terms::{Control, Scenario};
 use super::{Cluster, MS, Parameters, REPLICAS, SECOND};
-use crate::requests;
 use crate::setup::LOG_DIR;
 
 const TOPIC: &str = "resumed";

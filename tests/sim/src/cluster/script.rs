@@ -18,12 +18,12 @@ use millrace_net::messages::offset_fetch::OffsetFetchRequest;
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_net::messages::write_txn_markers::WriteTxnMarkersRequest;
 use millrace_net::{ErrorCode, Request};
+use millrace_requests as requests;
 
 use super::node::{id_of, leader_index};
 use super::tier::Checked;
 use super::{Cluster, HEALING_NS, MS, controller};
 use crate::link::{Link, Socket};
-use crate::requests;
 
 const RESPONSE_TIMEOUT_MS: u64 = 80_000;
 /// A larger response is read without growing pauses, because a node disconnects a slow reader.

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::requests;
+use millrace_requests as requests;
 
 /// The lines of one partition. A line's key is its number, and it is never sent again.
 #[derive(Debug, Default)]
@@ -21,7 +20,10 @@ impl Shipper {
     /// Returns the next line's number and batch.
     pub(super) fn next_line(&mut self, timestamp: i64) -> (u64, Bytes) {
         self.sent += 1;
-        (self.sent, requests::batch(timestamp, Some(&self.sent.to_be_bytes()), Some(b"line")))
+        (
+            self.sent,
+            requests::single_record(timestamp, Some(&self.sent.to_be_bytes()), Some(b"line")),
+        )
     }
 
     /// Checks that a line has not overtaken an earlier one of its connection.

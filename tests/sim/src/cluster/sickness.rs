@@ -9,6 +9,7 @@
 
 use millrace_io::ShardId;
 use millrace_quorum::RoleName;
+use millrace_requests as requests;
 use millrace_shard::setup::Setup;
 use millrace_world::DiskStall;
 
@@ -19,7 +20,6 @@ use super::terms::{Control, Parameters, Scenario};
 use super::topics::assigned_topic;
 use super::{Cluster, MS, SECOND};
 use crate::moves::LOG_DIRS;
-use crate::requests;
 
 const HANDOVER_NS: u64 = 15 * SECOND;
 /// How long the rules are checked after that.

@@ -14,13 +14,13 @@ use millrace_net::messages::delete_topics::{DeleteTopicState, DeleteTopicsReques
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_wire::Uuid;
 use millrace_world::{Rng, World};
 
 use super::ledger::TopicPartition;
 use crate::link::{Link, error_of};
 use crate::plan::MS;
-use crate::requests;
 
 /// The timestamp of all records. It is in the past even after the wall clock is set back.
 const TIMESTAMP_MS: i64 = 1_767_139_200_000;

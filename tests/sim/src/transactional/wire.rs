@@ -17,12 +17,12 @@ use millrace_net::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use millrace_requests as requests;
 use millrace_transactions::records::transaction_log_key::TransactionLogKey;
 use millrace_transactions::records::transaction_log_value::TransactionLogValue;
 use millrace_wire::Writer;
 
 use super::{Configured, Profile};
-use crate::requests;
 use crate::setup::LOG_DIR;
 
 /// The topic's name.

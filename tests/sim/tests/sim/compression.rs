@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use millrace_engine::BatchIter;
 use millrace_engine::partition_metadata::{COMPRESSED_VERSION, META_PROPERTIES_FILE};
 use millrace_net::Request;
+use millrace_requests as requests;
 use millrace_sim::cluster::gaps::restores::{self, Cause, Interruption};
 use millrace_sim::cluster::{self, Parameters};
 use millrace_sim::compression::{self, CODEC, Counts, LAG_MS, compressed_name};
@@ -13,7 +14,6 @@ use millrace_sim::machine::Machine;
 use millrace_sim::moves::{self, LOG_DIRS};
 use millrace_sim::outcome::Outcome;
 use millrace_sim::plan::{MS, Plan, Plant};
-use millrace_sim::requests;
 use millrace_sim::run::{run, run_seed};
 use millrace_world::{FailingOp, Faults, Next};
 
@@ -107,7 +107,7 @@ fn fill(machine: &mut Machine, filler: u8) -> Vec<u8> {
         let request = produce_request(
             TOPIC,
             0,
-            requests::batch(1, Some(&(offset % 2).to_be_bytes()), Some(&[filler; 200])),
+            requests::single_record(1, Some(&(offset % 2).to_be_bytes()), Some(&[filler; 200])),
         );
         assert_eq!(call(machine, &request, 9).responses[0].partition_responses[0].error_code, 0);
     }

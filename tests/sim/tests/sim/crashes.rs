@@ -2,9 +2,9 @@
 
 use millrace_engine::ShardCheckpoint;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
+use millrace_requests as requests;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
-use millrace_sim::requests;
 use millrace_world::Faults;
 
 use crate::single_broker::{call, create_topic, high_watermark, produce, produce_value, run_for};

@@ -1,8 +1,8 @@
 //! A node with more partitions than file descriptors creates, recovers, closes and deletes them.
 
+use millrace_requests as requests;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
-use millrace_sim::requests;
 use millrace_world::{Faults, Next};
 
 use crate::single_broker::{call, create_topic_with, high_watermark, produce};

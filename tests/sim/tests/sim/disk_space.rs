@@ -1,9 +1,9 @@
 //! Tests the headroom and retention by disk on a broker whose small disk is measured.
 
 use millrace_replication::ResourceType;
+use millrace_requests as requests;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::Plan;
-use millrace_sim::requests;
 use millrace_world::Faults;
 
 use crate::single_broker::{STORAGE_ERROR, call, create_topic, produce_value, run_for};

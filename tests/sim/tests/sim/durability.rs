@@ -2,6 +2,7 @@
 //! acknowledged deletion is as durable.
 
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_sim::cluster::service::durability::{
     append_while_isr_shrinks, outlive_the_controller, trim_before_crash,
 };
@@ -10,7 +11,6 @@ use millrace_sim::link::Link;
 use millrace_sim::log_run;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan, Plant, has_default_durability};
-use millrace_sim::requests;
 use millrace_sim::run::run;
 use millrace_world::Faults;
 
@@ -41,7 +41,7 @@ fn start(seed: u64, records: i64) -> Machine {
 
 /// Sends one record on a new connection, and lets 20 ms pass.
 fn send(machine: &mut Machine, acks: i16) -> Link {
-    let request = produce_request(TOPIC, 0, requests::batch(0, None, Some(b"value")));
+    let request = produce_request(TOPIC, 0, requests::single_record(0, None, Some(b"value")));
 
     let mut link = Link::connect(&mut machine.world);
     link.send(&mut machine.world, &ProduceRequest { acks, ..request }, 9);

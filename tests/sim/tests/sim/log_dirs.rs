@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use millrace_requests as requests;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
-use millrace_sim::requests;
 use millrace_world::{Faults, Rng};
 
 use crate::single_broker::{

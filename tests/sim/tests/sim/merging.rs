@@ -5,10 +5,10 @@ use millrace_engine::{
     BatchBuilder, BatchIter, BatchSpec, Codec, OpenBatch, ProducerId, ProducerStamp,
 };
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
-use millrace_sim::requests;
 use millrace_world::Faults;
 
 use crate::single_broker::{call, create_topic_with, fetch, produce_request, run_for};
@@ -167,7 +167,7 @@ fn senders_that_wait_for_their_responses_keep_most_of_their_rate() {
 
 /// Returns a batch that is too large to merge.
 fn large_line(number: usize) -> Bytes {
-    requests::batch(0, None, Some(&number.to_be_bytes().repeat(2_000)))
+    requests::single_record(0, None, Some(&number.to_be_bytes().repeat(2_000)))
 }
 
 #[test]

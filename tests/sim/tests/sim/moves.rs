@@ -1,10 +1,10 @@
 //! Interrupts a move between log directories after each of its turns.
 
+use millrace_requests as requests;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::moves::{self, LOG_DIRS};
 use millrace_sim::plan::Plan;
-use millrace_sim::requests;
 use millrace_world::{FailingOp, Faults, Next};
 
 use crate::single_broker::{

@@ -1,10 +1,10 @@
 //! Tests the disks and shards of a single node's partitions, and crashes while their owners change.
 
 use millrace_engine::ShardCheckpoint;
+use millrace_requests as requests;
 use millrace_shard::DiskSpace;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::Plan;
-use millrace_sim::requests;
 use millrace_world::{Faults, Next};
 
 use crate::single_broker::{call, create_topic, high_watermark, produce, run_for};

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use millrace_net::Request;
 use millrace_net::messages::fetch::{FetchRequest, PartitionData};
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::MS;
-use millrace_sim::requests;
 use millrace_world::Next;
 
 /// KAFKA_STORAGE_ERROR.
@@ -65,7 +65,7 @@ pub(crate) fn produce(machine: &mut Machine, topic: &str, index: i32) -> i16 {
 
 /// Writes one record with this value, and returns the error code.
 pub(crate) fn produce_value(machine: &mut Machine, topic: &str, index: i32, value: &[u8]) -> i16 {
-    let request = produce_request(topic, index, requests::batch(0, None, Some(value)));
+    let request = produce_request(topic, index, requests::single_record(0, None, Some(value)));
     call(machine, &request, 9).responses[0].partition_responses[0].error_code
 }
 

@@ -11,10 +11,10 @@ use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::offset_commit::OffsetCommitRequest;
 use millrace_net::messages::offset_fetch::OffsetFetchRequest;
 use millrace_net::{ErrorCode, Request};
+use millrace_requests as requests;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::{MS, Plan};
-use millrace_sim::requests;
 use millrace_world::{Faults, Next};
 
 /// The number of startups to interrupt.

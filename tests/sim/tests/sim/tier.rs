@@ -3,13 +3,13 @@
 
 use millrace_engine::BatchIter;
 use millrace_net::ErrorCode;
+use millrace_requests as requests;
 use millrace_sim::cluster::tier::{
     COMPACTED, Checked, READ_COMMITTED, READ_UNCOMMITTED, Run, TIERED, play,
 };
 use millrace_sim::consumer::{
     EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP,
 };
-use millrace_sim::requests;
 use millrace_tier::format::{LOG, Manifest, ObjectId};
 
 /// The time at which the simulation begins.

@@ -7,9 +7,9 @@ use millrace_io::StoreErrorKind::{ConditionFailed, Rejected, Unavailable};
 use millrace_io::{Condition, StoreAction};
 use millrace_net::ErrorCode;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_sim::cluster::tier::{COMPACTED, Checked, PerTopic, Run, TIERED};
 use millrace_sim::consumer::{EARLIEST_LOCAL, LATEST};
-use millrace_sim::requests;
 use millrace_tier::format::{Entry, LOG, Manifest};
 
 use crate::tier::{NOW_MS, error_at, filled, manifest, set_store_down, started};
@@ -375,7 +375,7 @@ fn an_unclean_leader_waits_until_the_store_returns() -> Checked {
 #[test]
 fn an_unclean_leader_drops_its_uncommitted_tail_instead_of_the_tier() -> Checked {
     let mut run = with_two_replicas()?;
-    let batch = requests::batch(NOW_MS, None, Some(b"unreplicated"));
+    let batch = requests::single_record(NOW_MS, None, Some(b"unreplicated"));
     let request = ProduceRequest { acks: 1, ..requests::produce(TIERED, 0, batch, 1_000) };
 
     run.partition(2, 1, 3_000);

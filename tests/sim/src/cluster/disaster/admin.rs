@@ -1,13 +1,13 @@
 //! Creates topics, changes settings and finds coordinators.
 
 use millrace_replication::ResourceType;
+use millrace_requests as requests;
 use millrace_world::Rng;
 
 use super::ledger::Policy;
 use super::site::{Side, Site};
 use super::{COMPACTED, Checked, Run, TIERED, Topic};
 use crate::cluster::script::Script as _;
-use crate::requests;
 
 pub(super) const OFFSETS: Topic = "__consumer_offsets";
 pub(super) const TRANSACTIONS: Topic = "__transaction_state";

@@ -8,12 +8,12 @@ use millrace_net::messages::alter_partition_reassignments::{
 };
 use millrace_net::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use millrace_replication::{BrokerId, ResourceType};
+use millrace_requests as requests;
 
 use super::site::{Side, Site};
 use super::{Checked, Run, TIERED};
 use crate::cluster::node::id_of;
 use crate::cluster::script::{Script as _, unless};
-use crate::requests;
 
 const DRAINED_NODES: &str = "millrace.drained.nodes";
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use millrace_net::messages::create_topics::CreatableTopic;
 use millrace_replication::loss::Losses;
+use millrace_requests as requests;
 
 use super::share::{self, ShareWorker};
 use super::site::{Side, Site};
@@ -11,7 +12,6 @@ use super::{Checked, TIERED, Topic};
 use crate::cluster::script::Script as _;
 use crate::cluster::topics::assigned_topic;
 use crate::cluster::{MS, Plant, SECOND};
-use crate::requests;
 
 const STATE_TOPIC: Topic = "__share_group_state";
 
@@ -67,7 +67,8 @@ fn create_topic_on(site: &mut Site, topic: Topic, node: usize) -> Checked {
 }
 
 fn write(site: &mut Site) -> Checked {
-    let batch = requests::batch(site.cluster.nodes[0].world.now().wall.0, None, Some(b"value"));
+    let batch =
+        requests::single_record(site.cluster.nodes[0].world.now().wall.0, None, Some(b"value"));
     site.execute(Side::Main.leader(TIERED), &requests::produce(TIERED, 0, batch, 500), 9).map(drop)
 }
 

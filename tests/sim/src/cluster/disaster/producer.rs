@@ -6,6 +6,7 @@ use millrace_engine::{BatchBuilder, BatchFlags, BatchSpec, ProducerId, ProducerS
 use millrace_net::messages::end_txn::EndTxnRequest;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 
 use super::admin::TRANSACTIONS;
 use super::ledger::{Ledger, Policy, Record};
@@ -14,7 +15,6 @@ use super::{Checked, Topic};
 use crate::cluster::script::Script as _;
 use crate::cluster::tier::EARLY_MS;
 use crate::record::RecordId;
-use crate::requests;
 
 const TRANSACTIONAL_ID: &str = "writer";
 const TRANSACTION_TIMEOUT_MS: i32 = 15_000;

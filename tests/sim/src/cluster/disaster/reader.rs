@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_engine::{BatchIter, BatchView, OpenBatch};
 use millrace_net::messages::fetch::{FetchRequest, PartitionData};
+use millrace_requests as requests;
 
 use super::ledger::{Ledger, Record};
 use super::producer::value_of;
@@ -13,7 +14,6 @@ use crate::cluster::node::leader_index;
 use crate::cluster::script::Script as _;
 use crate::cluster::tier::EARLY_MS;
 use crate::consumer::{EARLIEST, LATEST};
-use crate::requests;
 
 /// An offset for each topic.
 pub(super) type Offsets = BTreeMap<Topic, i64>;

@@ -1,5 +1,6 @@
 //! Interrupts a replica while it turns a compressed segment back into a `.log` file.
 
+use millrace_requests as requests;
 use millrace_world::Faults;
 
 use super::{Run, TOPIC, Table};
@@ -10,7 +11,6 @@ use crate::cluster::{Cluster, MS, Parameters, REPLICAS, SECOND};
 use crate::compression::{self, CODEC, LAG_MS};
 use crate::oracle::Contract;
 use crate::outcome::Outcome;
-use crate::requests;
 
 /// The machines with a replica. The first machine is the controller.
 const VICTIM: usize = 1;

@@ -10,6 +10,7 @@ use millrace_net::ErrorCode;
 use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_world::Rng;
 
 use super::{Checked, EVENTS, IDEMPOTENT_PRODUCER, KEYED, Model, Run, Side, TopicPartition};
@@ -17,7 +18,6 @@ use crate::cluster::node::id_of;
 use crate::cluster::script::{Script as _, unless};
 use crate::cluster::tier::EARLY_MS;
 use crate::consumer::LATEST;
-use crate::requests;
 
 const GROUP: &str = "readers";
 

@@ -8,13 +8,13 @@ use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeC
 use millrace_net::messages::metadata::MetadataRequest;
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_replication::ResourceType;
+use millrace_requests as requests;
 use millrace_world::{ClientId, Rng, World};
 
 use super::TOPIC;
 use crate::cluster::SECOND;
 use crate::cluster::tier::EARLY_MS;
 use crate::link::Link;
-use crate::requests;
 
 const PRODUCE_VERSION: i16 = 9;
 /// The number of bursts that each client sends before the faults, and again during them.

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use millrace_net::ErrorCode;
 use millrace_net::messages::fetch::FetchRequest;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 
 use super::Run;
 use crate::cluster::REPLICAS;
 use crate::cluster::script::{Script as _, Target};
 use crate::cluster::tier::{Checked, EARLY_MS};
-use crate::requests;
 
 const PROBED: &str = "probed";
 const PROBED_PARTITIONS: i32 = 2;
@@ -17,7 +17,7 @@ const GROUP: &str = "probes";
 
 /// Builds a batch of one record.
 pub(super) fn batch(key: u64, value: &[u8]) -> Bytes {
-    requests::batch(EARLY_MS, Some(&key.to_be_bytes()), Some(value))
+    requests::single_record(EARLY_MS, Some(&key.to_be_bytes()), Some(value))
 }
 
 /// Builds a request that writes a batch with `acks=all`.

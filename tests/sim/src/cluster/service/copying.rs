@@ -10,6 +10,7 @@ use millrace_net::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use millrace_net::messages::create_topics::CreatableTopic;
+use millrace_requests as requests;
 
 use super::Run;
 use super::client::batch;
@@ -19,7 +20,6 @@ use crate::cluster::script::{Script as _, Target};
 use crate::cluster::tier::Checked;
 use crate::cluster::topics::assigned_topic;
 use crate::cluster::{MS, Plant, SECOND};
-use crate::requests;
 
 const TOPIC: &str = "backlog";
 const BATCH_BYTES: usize = 8 << 10;

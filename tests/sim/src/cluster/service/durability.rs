@@ -2,6 +2,7 @@
 
 use millrace_io::ListenerId;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_world::DiskStall;
 
 use super::Run;
@@ -15,7 +16,6 @@ use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, MS, Parameters, Plant, REPLICAS, SECOND};
 use crate::link::{Link, Socket};
 use crate::oracle::Contract;
-use crate::requests;
 use crate::setup::LOG_DIR;
 
 /// The first node is the controller, and the next one leads the only partition.

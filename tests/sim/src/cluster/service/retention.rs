@@ -10,6 +10,7 @@ use millrace_engine::{BatchBuilder, BatchSpec, Log, Offset};
 use millrace_net::ErrorCode;
 use millrace_net::messages::create_topics::CreatableTopic;
 use millrace_replication::image::Partition;
+use millrace_requests as requests;
 use millrace_shard::metrics::counters::{Counter, Counters};
 use millrace_world::Faults;
 
@@ -23,7 +24,6 @@ use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, Parameters, REPLICAS, SECOND};
 use crate::compression;
 use crate::outcome::Outcome;
-use crate::requests;
 
 pub(super) const TOPIC: &str = "kept";
 pub(super) const OTHER_TOPIC: &str = "other";

@@ -25,8 +25,8 @@ use crate::cluster::terms::{Control, Scenario, contract};
 use crate::cluster::tier::Checked;
 use crate::cluster::{Cluster, MS, Parameters, SECOND};
 use crate::outcome::Outcome;
-use crate::requests;
 use crate::setup::LOG_DIR;
+use millrace_requests as requests;
 
 /// A stuttering node stops for this long in every period.
 const STOP_NS: u64 = 600 * MS;

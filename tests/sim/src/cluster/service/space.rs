@@ -5,6 +5,7 @@
 //! so no disk may become full.
 
 use millrace_net::messages::create_topics::CreatableTopic;
+use millrace_requests as requests;
 use millrace_world::Faults;
 
 use super::Run;
@@ -18,7 +19,6 @@ use crate::cluster::topics::assigned_topic;
 use crate::cluster::{Cluster, Parameters, REPLICAS};
 use crate::compression::{CODEC, LAG_MS};
 use crate::outcome::Outcome;
-use crate::requests;
 
 /// Such a disk has a headroom of 1.5 MiB.
 const DISK_BYTES: u64 = 24 * MIB;
@@ -82,7 +82,7 @@ impl Run {
             let words = (0..RECORD_BYTES / 64).map(|_| self.cluster.rng.word().to_be_bytes());
             let value = words.collect::<Vec<_>>().as_flattened().repeat(8);
             let now_ms = self.cluster.nodes[0].world.now().wall.0;
-            let batch = requests::batch(now_ms, Some(&key.to_be_bytes()), Some(&value));
+            let batch = requests::single_record(now_ms, Some(&key.to_be_bytes()), Some(&value));
 
             let index = i32::try_from(key % count as u64).expect("there are few");
             self.write(Target::Leader(TOPIC, index), TOPIC, index, batch)?;

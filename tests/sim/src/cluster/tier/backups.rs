@@ -3,13 +3,13 @@
 use millrace_net::ErrorCode;
 use millrace_replication::ResourceType;
 use millrace_replication::controller::tier::SUPERSEDED;
+use millrace_requests as requests;
 use millrace_tier::restore::{self, Mode, Options, Outcome, Plan};
 
 use super::{Checked, Run, TIERED};
 use crate::cluster::node::Node;
 use crate::cluster::rules::Rules;
 use crate::cluster::script::{Script as _, Target};
-use crate::requests;
 use crate::setup::LOG_DIR;
 
 /// The paths and the contents of a disk's files.

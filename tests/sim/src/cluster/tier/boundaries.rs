@@ -4,6 +4,7 @@
 use millrace_engine::crc::crc32c;
 use millrace_net::messages::fetch::FetchRequest;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_world::Rng;
 
 use super::{Checked, EARLY_MS, Run, TIERED};
@@ -12,7 +13,6 @@ use crate::cluster::boundaries::values::{overwrite_integer, pick};
 use crate::cluster::script::Script as _;
 use crate::consumer::{EARLIEST, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP};
 use crate::outcome::Outcome;
-use crate::requests;
 
 /// The size of an object's magic number, its version and the length of its key.
 const HEADER_BYTES: usize = 14;
@@ -101,7 +101,7 @@ impl Run {
         );
         self.cluster.call_node(leader, &requests::list_offsets(TIERED, 0, timestamp), 11)?;
 
-        let batch = requests::batch(EARLY_MS, None, Some(&[0; 200]));
+        let batch = requests::single_record(EARLY_MS, None, Some(&[0; 200]));
         let request = ProduceRequest { acks: 1, ..requests::produce(TIERED, 0, batch, 0) };
         self.cluster.call_node(leader, &request, 9)?;
         self.cluster.run(150 * MS)

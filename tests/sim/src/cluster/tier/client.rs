@@ -9,13 +9,13 @@ use millrace_net::messages::create_topics::CreatableTopic;
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use millrace_net::messages::produce::ProduceRequest;
 use millrace_net::{ErrorCode, Request};
+use millrace_requests as requests;
 
 use super::model::{EARLY_MS, KeyedRecord, is_aborted};
 use super::{COMPACTED, Checked, READ_UNCOMMITTED, Run, TIERED};
 use crate::cluster::script::{Script, Target, unless};
 use crate::cluster::topics::assigned_topic;
 use crate::consumer::{EARLIEST, LATEST, MAX_TIMESTAMP};
-use crate::requests;
 
 /// The ids of the transactional producers. Producer 0 is only idempotent.
 pub(super) const TRANSACTIONAL: [i64; 2] = [1, 2];

@@ -2,6 +2,7 @@
 
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
 use millrace_replication::controller::tier::Deletion;
+use millrace_requests as requests;
 use millrace_tier::restore::{self, Options};
 
 use super::client::TRANSACTIONAL;
@@ -11,7 +12,6 @@ use crate::cluster::SECOND;
 use crate::cluster::rules::Rules;
 use crate::cluster::script::{Script as _, Target};
 use crate::consumer::LATEST;
-use crate::requests;
 use crate::setup::LOG_DIR;
 
 impl Run {

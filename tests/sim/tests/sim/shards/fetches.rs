@@ -6,10 +6,10 @@ use millrace_net::messages::fetch::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, PartitionData,
 };
 use millrace_net::messages::produce::PartitionProduceData;
+use millrace_requests as requests;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::MS;
-use millrace_sim::requests;
 
 use super::{MANY_SHARDS, call, connect, receive, start};
 use crate::single_broker::{create_topic, produce_request, run_for};
@@ -172,7 +172,7 @@ impl Consumer {
 
 /// Writes one record to each of the partitions in one request.
 fn produce(machine: &mut Machine, link: &mut Link, partitions: &[i32]) {
-    let records = requests::batch(0, None, Some(b"line"));
+    let records = requests::single_record(0, None, Some(b"line"));
 
     let mut request = produce_request(TOPIC, 0, records.clone());
     let data = |&index| PartitionProduceData { index, records: Some(records.clone()) };

@@ -2,10 +2,10 @@
 
 use millrace_engine::wal::is_wal_name;
 use millrace_net::messages::produce::PartitionProduceData;
+use millrace_requests as requests;
 use millrace_sim::link::Link;
 use millrace_sim::machine::Machine;
 use millrace_sim::plan::Plan;
-use millrace_sim::requests;
 use millrace_world::{FailingOp, Faults};
 
 use super::{MANY_SHARDS, call, connect, run_while};
@@ -43,7 +43,7 @@ fn start(shards: u16, log_dirs: &[&'static str], wal_bytes: u64) -> (Machine, Li
 
 /// Sends requests with a record for each partition, as a producer with keys does.
 fn produce_to_all(machine: &mut Machine, link: &mut Link, requests: u64) {
-    let records = requests::batch(0, None, Some(&[7; 100]));
+    let records = requests::single_record(0, None, Some(&[7; 100]));
 
     let mut request = produce_request(TOPIC, 0, records.clone());
     request.topic_data[0].partition_data = (0..PARTITIONS)

@@ -4,8 +4,8 @@ use millrace_net::messages::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 use millrace_sim::machine::Machine;
-use millrace_sim::requests;
 use millrace_world::Faults;
 
 use super::{MANY_SHARDS, call, connect, receive, start};
@@ -15,7 +15,7 @@ const TOPIC: &str = "logs";
 const VERSION: i16 = 9;
 
 fn request_of(index: i32, value_bytes: usize) -> ProduceRequest {
-    produce_request(TOPIC, index, requests::batch(0, None, Some(&vec![7; value_bytes])))
+    produce_request(TOPIC, index, requests::single_record(0, None, Some(&vec![7; value_bytes])))
 }
 
 /// The simulated node allows 2 MiB in flight, of which a shard's part is 32 KiB.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest};
+use millrace_requests as requests;
 use millrace_sim::cluster::cost::MeasuredCluster;
-use millrace_sim::requests;
 
 use crate::single_broker::produce_request;
 
@@ -22,7 +22,7 @@ fn start(partitions: i32) -> MeasuredCluster {
 }
 
 fn batch(value: &[u8]) -> Bytes {
-    requests::batch(0, None, Some(value))
+    requests::single_record(0, None, Some(value))
 }
 
 /// Creates partitions that the first node leads, with a record in each.

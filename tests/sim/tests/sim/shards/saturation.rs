@@ -4,8 +4,8 @@
 //! are exact, and their limits leave a tenth of room for changes in timing.
 
 use millrace_replication::ResourceType;
+use millrace_requests as requests;
 use millrace_sim::cluster::cost::{MeasuredCluster, Shape};
-use millrace_sim::requests;
 
 const FLEET: Shape =
     Shape { partitions: 48, connections: 300, in_flight: 1, batches: 1, records: 6 };
@@ -55,7 +55,8 @@ fn only_a_saturated_leader_delays_appends_and_it_at_most_doubles_their_latency()
 
 /// Returns how many milliseconds an `acks=all` write to the first node takes.
 fn write_ms(cluster: &mut MeasuredCluster, topic: &str) -> u64 {
-    let request = requests::produce(topic, 0, requests::batch(0, None, Some(b"line")), 10_000);
+    let request =
+        requests::produce(topic, 0, requests::single_record(0, None, Some(b"line")), 10_000);
 
     let start_ms = cluster.now_ms();
     assert_eq!(cluster.call(&request, 9).responses[0].partition_responses[0].error_code, 0);

@@ -5,6 +5,7 @@
 use millrace_io::ListenerId;
 use millrace_net::Request;
 use millrace_net::messages::produce::ProduceRequest;
+use millrace_requests as requests;
 
 use super::load::{Load, TOPIC};
 use super::{Play, Trouble, require};
@@ -16,7 +17,6 @@ use crate::cluster::tier::Checked;
 use crate::cluster::{MS, SECOND};
 use crate::link::{Link, Socket};
 use crate::outcome::Outcome;
-use crate::requests;
 
 /// The time for one change of leader, during which the load continues.
 const CHANGE_NS: u64 = 3 * SECOND;

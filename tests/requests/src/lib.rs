@@ -1,4 +1,9 @@
-//! Builds the requests of the model clients and the tests. A caller changes further fields with `..`.
+//! Builds the requests of the simulator's clients and of the tests with real processes. A caller changes further
+//! fields with `..`.
+//!
+//! A change to a request changes what every seed of the simulator plays.
+
+#![forbid(unsafe_code)]
 
 use bytes::Bytes;
 use millrace_engine::{BatchBuilder, BatchSpec};
@@ -38,7 +43,7 @@ pub const GROUP_KEY: i8 = 0;
 pub const TRANSACTION_KEY: i8 = 1;
 
 /// Builds an uncompressed batch of one record without a producer id.
-pub fn batch(timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Bytes {
+pub fn single_record(timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Bytes {
     let mut builder = BatchBuilder::new(BatchSpec::default());
     builder.append(timestamp, key, value, &[]);
     builder.build().expect("it is not compressed")

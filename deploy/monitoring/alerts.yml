@@ -117,13 +117,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: retention by disk cannot free a disk"
           description: "Producers will be refused when it is full. The node's log names the cause."
-      - alert: MillraceReplicasShortened
-        expr: millrace_replicas_shortened > 0
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }}: replicas lack their oldest records"
-          description: "Those records have fewer copies. Free or enlarge the disk."
       - alert: MillraceClockSkewed
         expr: millrace_clock_skewed > 0
         for: 1m

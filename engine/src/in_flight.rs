@@ -27,7 +27,6 @@ pub(crate) enum Pending {
     StartMarked {
         offset: Offset,
     },
-    ShorteningMarker,
     SegmentOpened {
         base: Offset,
     },

@@ -70,7 +70,7 @@ use crate::cold::Prefetcher;
 use crate::compaction::{Compaction, CompactionOffsets};
 use crate::config::{Durability, LogConfig, LogSpec};
 use crate::disk_budget::DiskClaim;
-use crate::event::{AppendError, DeletionCause, LogEvent};
+use crate::event::{AppendError, DeletedRecords, DeletionCause, LogEvent};
 use crate::in_flight::{InFlightOps, Pending, is_exhausted};
 use crate::log::activity::Activity;
 use crate::log::append::held::LazyHeld;
@@ -240,9 +240,11 @@ impl Log {
 
     /// Advances the log start offset and reports it. The caller deletes the segments.
     fn move_log_start(&mut self, offset: Offset, cause: DeletionCause) {
-        let from = self.partition_start_offset();
+        let from = self.offsets.log_start();
         self.offsets.advance_log_start(offset);
-        self.move_partition_start(from..self.offsets.log_start(), cause);
+
+        let deleted = DeletedRecords { from, to: self.offsets.log_start(), cause };
+        self.events.push(LogEvent::LogStartAdvanced(deleted));
     }
 
     /// Replaces the configuration. It applies from the next append and the next retention check.

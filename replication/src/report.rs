@@ -28,14 +28,12 @@ pub enum Condition {
     Downloaded = 6,
     /// An earlier version wants to follow, so that it can shorten the replica. The controller ignores this.
     ShortOfSpace = 7,
-    /// The replica has deleted records that its partition keeps, so it leads only as the last resort.
-    Shortened = 8,
 }
 
 impl Condition {
     /// Whether the condition can last indefinitely, although the controller has acted on it.
     pub const fn is_lasting(self) -> bool {
-        matches!(self, Self::Downloaded | Self::ShortOfSpace | Self::Shortened)
+        matches!(self, Self::Downloaded | Self::ShortOfSpace)
     }
 
     /// The condition with this wire value, if this version knows it.
@@ -45,11 +43,11 @@ impl Condition {
             1 => Some(Self::AheadOfLeader),
             2 => Some(Self::Unwritable),
             3 => Some(Self::Wiped),
-            4 => Some(Self::Incomplete),
+            // Version 8395131f reports 8 for a replica that lacks its first segments.
+            4 | 8 => Some(Self::Incomplete),
             5 => Some(Self::Damaged),
             6 => Some(Self::Downloaded),
             7 => Some(Self::ShortOfSpace),
-            8 => Some(Self::Shortened),
             _ => None,
         }
     }

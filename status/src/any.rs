@@ -122,8 +122,7 @@ mod tests {
 
     #[test]
     fn no_remedy_for_a_full_disk_suggests_a_trim_that_every_topic_would_refuse() {
-        // Only replicas of topics that delete records were ever shortened.
-        for check in AnyCheck::shared().filter(|check| *check != Check::ReplicaShortened.into()) {
+        for check in AnyCheck::shared() {
             assert!(!check.remedy(false).contains("topic trim"), "{check:?}");
         }
         assert!(AnyCheck::from(Check::DiskFull).remedy(true).contains("topic trim"));

@@ -276,11 +276,6 @@ checks! {
         "Retention by disk cannot free a disk, so producers will be refused when it is full.",
         "The node's log names the cause. Remove snapshots and other files, repair the object \
          store, start the brokers that are down, or enlarge the disk.";
-    ReplicaShortened "replica-shortened" Warning Node,
-        "An earlier version has deleted the oldest records of replicas for lack of room, so those \
-         have fewer copies.",
-        "Free or enlarge the disk, or use `millrace partition move`. If such a replica leads, \
-         start the others, or give up the records with `millrace topic trim`.";
     MoveAwaitsRoom "move-awaits-room" Warning Node,
         "A move waits, because the new replica would displace records on its disk or fill it.",
         "Free or enlarge the disk, or run `millrace partition cancel TOPIC:P`.";

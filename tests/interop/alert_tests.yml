@@ -220,19 +220,6 @@ tests:
               description: "Producers will be refused when it is full. The node's log names the cause."
   - interval: 1m
     input_series:
-      - { series: 'millrace_replicas_shortened{job="a",instance="n1"}', values: '0x4 1x2 0x5' }
-    alert_rule_test:
-      - { alertname: MillraceReplicasShortened, eval_time: 5m, exp_alerts: [] }
-      - { alertname: MillraceReplicasShortened, eval_time: 8m, exp_alerts: [] }
-      - alertname: MillraceReplicasShortened
-        eval_time: 6m
-        exp_alerts:
-          - exp_labels: { severity: warning, job: a, instance: n1 }
-            exp_annotations:
-              summary: "n1: replicas lack their oldest records"
-              description: "Those records have fewer copies. Free or enlarge the disk."
-  - interval: 1m
-    input_series:
       - { series: 'millrace_clock_skewed{job="a",instance="n1"}', values: '0x4 1x2 0x5' }
     alert_rule_test:
       - { alertname: MillraceClockSkewed, eval_time: 5m, exp_alerts: [] }

@@ -51,6 +51,18 @@ impl Log {
         remaining.map_or(start, |segment| segment.base_offset.max(start))
     }
 
+    /// Returns whether the records before `offset` are all in removed segments, of which not even
+    /// the leader epochs are known.
+    pub fn is_unknown_before(&self, offset: Offset) -> bool {
+        let start = self.log_start_offset();
+        let remaining = self.remaining_start_offset();
+        let first_epoch = self.epochs().entries().first();
+
+        start < remaining
+            && offset <= remaining
+            && first_epoch.is_none_or(|first| first.start_offset > start)
+    }
+
     /// Lifts the quarantine of a segment whose first `verified_bytes` are intact, if it lies there.
     pub fn lift_quarantine<M>(&mut self, base: Offset, verified_bytes: u64, ops: &mut Vec<Op<M>>) {
         let is_sealed = self.is_sealed_at(base);

@@ -42,6 +42,7 @@ pub(crate) mod report;
 pub(crate) mod scan;
 pub(crate) mod search;
 pub(crate) mod segments;
+mod shortened;
 pub(crate) mod state;
 pub(crate) mod swap;
 
@@ -372,7 +373,7 @@ impl Recovery {
             self.on_changed(change, entries);
             return false;
         }
-        if !log.adopt_checkpoint(checkpoint) {
+        if shortened::has_marker(entries) || !log.adopt_checkpoint(checkpoint) {
             return false;
         }
 
@@ -381,7 +382,6 @@ impl Recovery {
             log.offsets.log_start().max(self.opening.log_start.min(log.offsets.written()));
         log.offsets.advance_high_watermark(log_start);
         log.offsets.advance_log_start(log_start);
-        log.deletions.shortening.on_listed(entries);
         log.deletions.start_marker =
             StartMarker::stored_at(start_markers(entries).max().unwrap_or_default());
 

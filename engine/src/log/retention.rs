@@ -9,7 +9,6 @@
 
 pub(crate) mod deletions;
 pub(crate) mod disk;
-pub(crate) mod shortening;
 pub(crate) mod start_marker;
 
 use std::path::PathBuf;
@@ -101,13 +100,10 @@ impl Log {
             }
             self.move_log_start(offset, cause);
             self.delete_below_log_start(ops);
-        } else if offset > self.partition_start_offset() {
-            self.move_partition_start(self.partition_start_offset()..offset, cause);
         }
 
-        self.maybe_unmark_shortening(ops);
         self.check_invariants();
-        Ok(self.partition_start_offset())
+        Ok(self.offsets.log_start())
     }
 
     /// Removes the segments that end at or below the log's start.
@@ -159,7 +155,6 @@ impl Log {
         // The marker is missing if its write has failed, or if tiering was enabled since.
         self.deletions.start_marker.forget_failure();
         self.maybe_mark_start(ops);
-        self.maybe_unmark_shortening(ops);
         self.delete_obsolete_segments(now, ops);
 
         // The leader expires tiered records in the tier. Only a read-only tier can run out of them.
@@ -311,6 +306,7 @@ impl Log {
         for base in damaged {
             self.remove_quietly(self.spec.dir.join(file_name(base, LOST_SUFFIX)), ops);
         }
+        self.remove_shortened_marker(ops);
 
         for segment in self.segments.remove(..count) {
             let mode =

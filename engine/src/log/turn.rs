@@ -66,7 +66,6 @@ impl Log {
             Pending::SnapshotWritten { offset } => {
                 self.on_snapshot(offset, outcome.done(), ops);
             }
-            Pending::ShorteningMarker => self.on_shortening_marker(outcome.done(), ops),
             Pending::StartMarked { offset } => self.on_start_marked(offset, outcome.done(), ops),
             Pending::SegmentOpened { base } => {
                 self.on_segment_opened(now, base, outcome.opened(), ops);

@@ -29,6 +29,7 @@ mod recovery;
 mod recreated_topic;
 mod replica;
 mod rig;
+mod shortened;
 mod storage;
 mod tiered;
 mod transactions;

@@ -193,9 +193,7 @@ impl<'a> PartitionPlan<'a> {
         // weakened.
         let awaited =
             if self.adding.len() < self.removing.len() { &replicas } else { &self.adding };
-        // The replicas that are removed must not be the last ones with the oldest records.
-        let has_complete = isr.iter().any(|id| !self.is_shortened(*id));
-        if !has_complete || !awaited.iter().all(|id| isr.contains(id)) {
+        if isr.is_empty() || !awaited.iter().all(|id| isr.contains(id)) {
             return;
         }
 
@@ -251,9 +249,7 @@ impl<'a> PartitionPlan<'a> {
         let candidates = in_order.filter(|id| has_committed_records(id));
         // A slow broker gains no leadership that another can take. `health.rs` moves those it has.
         let is_avoided = |id: BrokerId| id != self.old.leader && self.state.is_late(id, 0);
-        if let Some(leader) =
-            candidates.min_by_key(|id| (self.is_shortened(**id), is_avoided(**id)))
-        {
+        if let Some(leader) = candidates.min_by_key(|id| is_avoided(**id)) {
             return ElectionResult::Clean(*leader);
         }
         if let [only] = self.replicas[..]
@@ -272,10 +268,6 @@ impl<'a> PartitionPlan<'a> {
         let mut in_order = best.iter().chain(&self.old.last_known_elr).chain(&self.replicas);
         let leader = in_order.find(|id| self.replicas.contains(id) && self.can_lead(**id));
         leader.map_or(ElectionResult::NoLeader, |id| ElectionResult::Unclean(*id))
-    }
-
-    fn is_shortened(&self, id: BrokerId) -> bool {
-        self.state.is_shortened(self.topic, self.old, id)
     }
 
     /// Whether a replica's broker is active and its log directory is online.

@@ -8,7 +8,6 @@
 //! - A follower that has committed records which the leader lacks replaces that leader.
 //! - A replica that cannot write leaves the ISR, unless no other member can lead.
 //! - A replica that lacks records leaves the ISR and is not eligible, if a member without known damage can lead.
-//! - A replica that an earlier version has shortened leads only if no complete one can.
 //!
 //! Source: the unclean recovery that KIP-966 proposes.
 
@@ -35,8 +34,6 @@ pub(super) struct Reports {
     by_partition: BTreeMap<PartitionId, BTreeMap<BrokerId, (i64, ReplicaReport)>>,
     /// The replicas that have reported damage. A candidate does so in an additional, earlier report.
     damaged: BTreeSet<(PartitionId, BrokerId)>,
-    /// The shortened replicas. Unlike other reports, these outlast a leader epoch.
-    shortened: BTreeSet<(PartitionId, BrokerId)>,
     /// Since when an election has waited for missing reports, ms.
     waiting_since: BTreeMap<PartitionId, u64>,
     /// Partitions without a leader whose last ISR member has restarted uncleanly.
@@ -52,7 +49,6 @@ impl ClusterState {
         }
 
         self.reports.damaged.retain(|(_, id)| *id != broker);
-        self.reports.shortened.retain(|(_, id)| *id != broker);
         self.reports.by_partition.retain(|_, replicas| {
             replicas.remove(&broker);
             !replicas.is_empty()
@@ -67,9 +63,7 @@ impl ClusterState {
                 if report.condition == Condition::Damaged {
                     self.reports.damaged.insert((key, broker));
                 }
-                if report.condition == Condition::Shortened {
-                    self.reports.shortened.insert((key, broker));
-                } else if report.condition != Condition::ShortOfSpace {
+                if report.condition != Condition::ShortOfSpace {
                     self.reports
                         .by_partition
                         .entry(key)
@@ -80,10 +74,6 @@ impl ClusterState {
                 self.reports.next_check_ms = 0;
             }
         }
-    }
-
-    pub(super) fn is_shortened(&self, topic: &Topic, partition: &Partition, id: BrokerId) -> bool {
-        self.reports.shortened.contains(&(PartitionId::new(topic.id, partition.index), id))
     }
 
     /// Defers the election of `broker`, which may have lost records, wherever it is the last ISR member.
@@ -189,13 +179,8 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
     state.reports.waiting_since =
         state.replicas.leaderless().filter(is_waiting).map(since).collect();
 
-    let Reports { by_partition, waiting_since, shortened, .. } = &state.reports;
-    let badly_led = shortened.iter().filter_map(|(key, broker)| {
-        let (_, partition) = state.partition(*key)?;
-        (partition.leader == *broker).then_some(key)
-    });
-    let unreported =
-        waiting_since.keys().chain(badly_led).filter(|key| !by_partition.contains_key(key));
+    let Reports { by_partition, waiting_since, .. } = &state.reports;
+    let unreported = waiting_since.keys().filter(|key| !by_partition.contains_key(key));
     let changes = by_partition.keys().chain(unreported).filter_map(|key| {
         let is_overdue =
             waiting_since.get(key).is_some_and(|since| now_ms.saturating_sub(*since) >= timeout_ms);
@@ -274,11 +259,7 @@ fn plan_partition(
     }
 
     let unwritable = state.reported(topic, partition, Condition::Unwritable);
-    let Some((leaving, _)) = unwritable.into_iter().find(|(id, _)| partition.isr.contains(id))
-    else {
-        let is_badly_led = state.is_shortened(topic, partition, partition.leader);
-        return if is_badly_led { plan(BrokerTransition::None).record() } else { None };
-    };
+    let (leaving, _) = unwritable.into_iter().find(|(id, _)| partition.isr.contains(id))?;
     let has_others =
         partition.isr.iter().any(|id| *id != leaving && state.can_lead(partition, *id));
     if has_others { plan(BrokerTransition::Stopped(leaving)).record() } else { None }
@@ -296,7 +277,6 @@ fn replaceable_replica(
     let is_intact = |id: &BrokerId| {
         let faults = [Condition::Incomplete, Condition::Damaged, Condition::Unwritable];
         state.can_lead(partition, *id)
-            && !state.is_shortened(topic, partition, *id)
             && !faults.into_iter().any(|condition| reports(*id, condition))
     };
 

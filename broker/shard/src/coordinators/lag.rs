@@ -117,7 +117,7 @@ impl CoordinatorsMut<'_> {
         let watermark = |id: &PartitionId| {
             let log =
                 &self.replicas.partitions().get(*id).filter(|partition| partition.is_ready())?.log;
-            Some((*id, log.partition_start_offset().0..log.high_watermark().0))
+            Some((*id, log.log_start_offset().0..log.high_watermark().0))
         };
         let watermarks = ids.iter().filter_map(watermark).collect();
         self.cx.send(to, CoordinatorMessage::Watermarks { number, watermarks });

@@ -329,8 +329,6 @@ counters! {
     Counter retention_disk_unread_records,
     /// Disks that retention by disk cannot bring below its percentage.
     Gauge retention_disk_blocked,
-    /// Replicas whose oldest records an earlier version has deleted for lack of room, while other replicas keep them.
-    Gauge replicas_shortened,
     /// Replicas that are moving to this broker and wait for room on its disk.
     Gauge replicas_awaiting_room,
     /// Replicas that have not been in sync on their disk, and stay out of the ISR because it is too small.

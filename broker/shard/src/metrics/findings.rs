@@ -36,11 +36,6 @@ const FAULTS: &[(Check, Gauge, &str)] = &[
         "disks that retention cannot free",
     ),
     (
-        Check::ReplicaShortened,
-        |shard| &shard.replicas_shortened,
-        "replicas without their oldest records",
-    ),
-    (
         Check::MoveAwaitsRoom,
         |shard| &shard.replicas_awaiting_room,
         "moves that wait for disk space",

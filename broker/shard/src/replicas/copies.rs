@@ -148,7 +148,7 @@ impl Partition {
     /// Whether the replica has been in sync on its disk. If it is now, that is recorded.
     pub(crate) fn has_been_in_sync(&self, cx: &Context) -> bool {
         let Some(metadata) = cx.partition_metadata(self.id) else { return false };
-        if cx.disk_budgets.is_empty() || self.log.is_shortened() || self.is_being_added(cx) {
+        if cx.disk_budgets.is_empty() || self.is_being_added(cx) {
             return false;
         }
 
@@ -182,11 +182,6 @@ impl Partition {
                 (limit, disk.extra_bytes, disk.has_nothing_to_delete)
             });
 
-        if self.log.is_shortened() {
-            let usable_bytes = usage.free_bytes.saturating_sub(usage.headroom_bytes());
-            let room = limit.tolerated_bytes.saturating_sub(stored_bytes).min(usable_bytes);
-            return (usage.total_bytes > 0 && self.missing_bytes(cx) > room).then_some(Wait::Copy);
-        }
         if usage.percent_max.is_none() {
             return (self.copy_room(cx) == 0).then_some(Wait::Copy);
         }
@@ -208,9 +203,7 @@ impl Partition {
         let role = self.replica.as_ref().map(|replica| &replica.role);
         let Some(Role::Following { high_watermark, .. }) = role else { return 0 };
 
-        let log = &self.log;
-        let later = high_watermark.saturating_sub(log.log_end_offset().0).max(0).unsigned_abs();
-        later + log.log_start_offset().0.abs_diff(log.partition_start_offset().0)
+        high_watermark.saturating_sub(self.log.log_end_offset().0).max(0).unsigned_abs()
     }
 
     pub(super) fn local_records(&self) -> u64 {

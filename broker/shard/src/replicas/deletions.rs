@@ -39,7 +39,7 @@ impl Deletion {
             return None;
         }
 
-        let log_start = log.partition_start_offset().min(log.stored_start_offset()).0;
+        let log_start = log.log_start_offset().min(log.stored_start_offset()).0;
         let deleted_to = match partition.replica.as_ref().map(|replica| &replica.role) {
             None => log_start,
             Some(Role::Leading(leading)) => leading.low_watermark(&cx.image, log_start),
@@ -82,13 +82,7 @@ impl Replicas {
         cx: &mut Context,
         damaged: impl Iterator<Item = PartitionId>,
     ) {
-        let mut incomplete: BTreeSet<_> = damaged.collect();
-        if cx.counters.replicas_shortened.get() > 0 {
-            let shortened = self.partitions.iter().filter(|partition| partition.log.is_shortened());
-            incomplete.extend(shortened.map(|partition| partition.id));
-        }
-
-        for id in incomplete {
+        for id in damaged.collect::<BTreeSet<_>>() {
             if let Some(partition) = self.partitions.touch_id(id) {
                 partition.skip_removed_start(cx);
             }
@@ -98,7 +92,7 @@ impl Replicas {
 
 impl Partition {
     /// Advances the start past the records that no replica has, if this one leads.
-    pub(super) fn skip_removed_start(&mut self, cx: &mut Context) {
+    fn skip_removed_start(&mut self, cx: &mut Context) {
         if let Some(start) = self.agreed_start(cx) {
             // If the high watermark is still below the start, a later check succeeds.
             let _ =
@@ -108,21 +102,17 @@ impl Partition {
 
     /// Returns the first offset that any replica has, if this one leads and its log starts earlier.
     fn agreed_start(&self, cx: &Context) -> Option<Offset> {
-        let Some(replica) = &self.replica else {
-            return self.log.is_shortened().then(|| self.log.log_start_offset());
-        };
-        let Role::Leading(leading) = &replica.role else { return None };
+        let Role::Leading(leading) = &self.replica.as_ref()?.role else { return None };
         // The backup of a compacted log may have the records, and a coordinator needs all of them.
         let may_have_backup = self.log.spec().config.cleanup_compact && cx.setup.tier.is_some();
         // A file of the only replica may have been moved briefly, so startup decides there.
-        let is_alone =
-            cx.partition_metadata(self.id)?.replicas.len() == 1 && !self.log.is_shortened();
+        let is_alone = cx.partition_metadata(self.id)?.replicas.len() == 1;
         if !self.is_open() || is_alone || may_have_backup || is_internal_topic(&self.topic) {
             return None;
         }
 
         let start = Offset(leading.earliest_held_offset(self.log.remaining_start_offset().0)?);
-        (start > self.log.partition_start_offset()).then_some(start)
+        (start > self.log.log_start_offset()).then_some(start)
     }
 
     /// Responds to a local deletion once all live replicas have applied it. After `wait_ms` the

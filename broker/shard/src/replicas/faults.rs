@@ -26,11 +26,9 @@ impl Replicas {
             }
         }
 
-        if cx.counters.replicas_shortened.get() + cx.counters.replicas_awaiting_room.get() > 0 {
+        if cx.counters.replicas_awaiting_room.get() > 0 {
             for partition in self.partitions.iter() {
-                if partition.log.is_shortened() {
-                    add(Check::ReplicaShortened, partition.id);
-                } else if partition.awaited_room(cx) == Some(Wait::Move) {
+                if partition.awaited_room(cx) == Some(Wait::Move) {
                     add(Check::MoveAwaitsRoom, partition.id);
                 }
             }

@@ -794,7 +794,7 @@ impl Replicas {
     /// Advances the log start offset to the leader's.
     pub(super) fn follow_log_start(&mut self, cx: &mut Context, id: PartitionId, log_start: i64) {
         if let Some(partition) = self.partitions.get_mut(id)
-            && Offset(log_start) > partition.log.partition_start_offset()
+            && Offset(log_start) > partition.log.log_start_offset()
             && Offset(log_start) <= partition.log.high_watermark()
         {
             // A start offset above the high watermark is applied after a later response.

@@ -51,8 +51,6 @@ pub(crate) enum Mismatch {
     BehindCompaction,
     /// It starts later, although no retention applies.
     MissingStart,
-    /// An earlier version has deleted its oldest records for lack of room.
-    Shortened,
 }
 
 /// Whether a replica has all its records.
@@ -103,7 +101,7 @@ pub(crate) struct Findings {
 impl Partition {
     /// Whether a follower must not fetch.
     pub(super) fn is_withdrawn(&self) -> bool {
-        self.findings.integrity == Integrity::Withdrawn || self.log.is_shortened()
+        self.findings.integrity == Integrity::Withdrawn
     }
 
     /// Returns the error for a read of corrupt data. Clients retry a storage error silently, which is

@@ -507,9 +507,6 @@ impl Partitions {
         let keys: Vec<Key> = self.by_id.values().copied().collect();
         for key in keys {
             if let Some(partition) = self.slab.get_mut(key) {
-                if partition.log.is_shortened() {
-                    partition.skip_removed_start(cx);
-                }
                 partition.log.enforce_retention(cx.now, &mut cx.ops);
                 self.touch(key.slot);
             }

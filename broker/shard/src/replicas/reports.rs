@@ -186,14 +186,11 @@ impl Reports {
         self.find_unwritable_dirs(cx, partitions);
         let mut reports = Vec::new();
         for partition in partitions.iter() {
-            if partition.log.is_shortened() {
-                reports.push(plain_report(partition, Condition::Shortened));
-            }
             let Some(report) = self.report_of(cx, partition, has_new_disks) else {
                 reports.extend(download_report(partition));
                 continue;
             };
-            // This comes first, because earlier controllers keep only a replica's last report.
+            // This comes first, because the controller acts on a replica's last report.
             if report.condition == Condition::Candidate
                 && partition.log.quarantined_segments().next().is_some()
             {
@@ -202,10 +199,6 @@ impl Reports {
             }
             reports.push(report);
         }
-
-        let shortened =
-            reports.iter().filter(|report| report.condition == Condition::Shortened).count();
-        cx.counters.replicas_shortened.set(shortened as u64);
 
         let is_making_way = !cx.setup.manages_own_quorum()
             && reports.iter().any(|report| {
@@ -310,18 +303,13 @@ fn download_report(partition: &Partition) -> Option<ReplicaReport> {
         && log.local_start_offset() <= log.log_start_offset()
         && log.quarantined_segments().next().is_none();
 
-    is_downloaded.then(|| plain_report(partition, Condition::Downloaded))
-}
-
-/// Returns a report without a summary of the log.
-fn plain_report(partition: &Partition, condition: Condition) -> ReplicaReport {
-    ReplicaReport {
+    is_downloaded.then(|| ReplicaReport {
         topic: partition.id.topic,
         partition: partition.id.index,
-        leader_epoch: partition.log.spec().leader_epoch.0,
-        condition,
+        leader_epoch: log.spec().leader_epoch.0,
+        condition: Condition::Downloaded,
         log: LogSummary::default(),
-    }
+    })
 }
 
 /// Returns the log directories whose file system was found full or read-only.

@@ -71,7 +71,6 @@ impl Recovery {
         log.find_discarded(now, &entries, ops);
         let contents = self.read_listing(log, &entries);
         self.apply_start_marker(log, &entries, ops);
-        log.deletions.shortening.on_listed(&entries);
         self.drop_below_log_start(log, &contents, ops);
         self.drop_empty_segments(log, ops);
         self.drop_orphan_indexes(log, &entries, ops);
@@ -120,7 +119,10 @@ impl Recovery {
     fn apply_start_marker<M>(&self, log: &mut Log, entries: &[DirEntry], ops: &mut Vec<Op<M>>) {
         let start = log.offsets.log_start();
         // A truncation knows the start, and may have lowered it.
-        let may_raise = self.opening.truncated_at.is_none();
+        let is_truncating = self.opening.truncated_at.is_some();
+        // A tiered log has marked the start that `shortened.rs` discards.
+        let is_discarded = self.is_tiered && log.deletions.has_shortened_marker;
+        let may_raise = !is_truncating && !is_discarded;
         let is_valid = |offset: &Offset| may_raise || *offset <= start;
         let marked = start_markers(entries).filter(is_valid).max().unwrap_or_default();
 

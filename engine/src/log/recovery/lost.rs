@@ -48,6 +48,7 @@ impl Recovery {
         entries: &[DirEntry],
         ops: &mut Vec<Op<M>>,
     ) -> bool {
+        let converted = self.convert_marker(log, entries, ops);
         let files = SegmentFiles::new(entries.iter().map(|entry| (&*entry.name, entry.length)));
         let is_compacted = !log.is_uncompacted();
         let mut losses = self.previous.inventory.losses(&files, is_compacted, self.start_rule(log));
@@ -57,6 +58,11 @@ impl Recovery {
             let was_synced = log.appender.contract() != Durability::PageCache;
             is_marked || was_synced || !self.is_torn_by_failed_sync(entries, loss.base..loss.end)
         });
+        if let Some(converted) = converted
+            && losses.first().is_none_or(|loss| loss.base != converted.base)
+        {
+            losses.insert(0, converted);
+        }
 
         // The markers come first, because an empty file alone may be the result of compaction.
         for suffix in [LOST_SUFFIX, LOG_SUFFIX] {

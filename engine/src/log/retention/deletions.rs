@@ -35,28 +35,13 @@ pub(crate) struct Deletions {
     pub(super) is_following: bool,
     /// The marker for which deletions wait.
     pub(crate) start_marker: StartMarker,
-    pub(crate) shortening: Shortening,
+    /// Whether the directory has the marker of `recovery/shortened.rs`.
+    pub(crate) has_shortened_marker: bool,
     /// Whether the age of segments is unknown, because the wall clock may be wrong.
     pub(super) is_expiry_paused: bool,
     /// The size of the segments that were dropped since no file was last waiting for its removal.
     freeing_bytes: u64,
     pub(crate) offload: Option<Box<Offload>>,
-}
-
-/// The state of the marker of a replica that deletes records alone (`shortening.rs`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Shortening {
-    #[default]
-    Unmarked,
-    /// The marker is being written, after which the records below `end` go.
-    Marking {
-        end: Offset,
-    },
-    Marked {
-        partition_start: Offset,
-    },
-    /// The marker is being removed.
-    Unmarking,
 }
 
 /// A `.deleted` file.

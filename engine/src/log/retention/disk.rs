@@ -245,15 +245,6 @@ impl Log {
             && config.retention_min_ms.is_some()
     }
 
-    /// Like [`Self::evict`], but the partition's start stays. The broker does not call this, because the
-    /// replica would have to leave its ISR.
-    pub fn shorten<M>(&mut self, now: Now, end: Offset, ops: &mut Vec<Op<M>>) -> u64 {
-        let Some(SegmentUsage { end, bytes, eviction, .. }) = self.evictable(now, end) else {
-            return 0;
-        };
-        if eviction == Some(Eviction::Delete) && self.shorten_to(end, ops) { bytes } else { 0 }
-    }
-
     /// Frees the committed segments up to `end`, as far as the configuration still allows. Returns
     /// the bytes whose records it has deleted. A tiered log instead extends its local retention.
     pub fn evict<M>(&mut self, now: Now, end: Offset, ops: &mut Vec<Op<M>>) -> u64 {

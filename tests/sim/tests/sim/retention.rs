@@ -16,7 +16,7 @@ fn a_foreign_file_takes_one_node_out_of_its_isrs_and_deletes_nothing() {
 }
 
 #[test]
-fn a_shortened_leader_makes_readers_wait_and_shortens_no_follower() {
+fn a_shortened_leader_fails_reads_of_its_start_and_shortens_no_follower() {
     check(1);
 }
 

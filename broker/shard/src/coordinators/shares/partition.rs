@@ -264,7 +264,7 @@ impl SharePartition {
             state.start_offset = if self.is_start_volatile {
                 log.high_watermark().0
             } else {
-                log.partition_start_offset().0
+                log.log_start_offset().0
             };
             if let OffsetReset::ByDuration(ms) = self.settings.reset {
                 let timestamp = env.cx.now.wall.0.saturating_sub(ms).max(0);
@@ -378,7 +378,7 @@ impl SharePartition {
                 let is_readable = partition.is_ready()
                     && partition.replica.as_ref().is_none_or(|replica| replica.is_settled);
                 if let Some(window) = &mut self.window {
-                    window.skip_to(partition.log.partition_start_offset().0);
+                    window.skip_to(partition.log.log_start_offset().0);
                 } else if is_readable && self.leader_epoch.is_none() {
                     let leader_epoch =
                         *self.leader_epoch.insert(partition.log.spec().leader_epoch.0);

@@ -213,9 +213,6 @@ impl Replicas {
             cx.counters.retention_disk_deleted_records.add(deleted.to.0.abs_diff(deleted.from.0));
         }
 
-        if self.partitions.get(id).is_some_and(|partition| partition.log.is_shortened()) {
-            self.report_soon(cx);
-        }
         if deleted.from < deleted.to {
             self.events.push_back(ReplicaEvent::Evicted(id, deleted));
         }

@@ -191,14 +191,6 @@ impl Replicas {
         let partition = self.partitions.slab.at(slot)?;
         let log = &partition.log;
         let request = partition.read_request(read, ticket);
-        if (log.partition_start_offset()..log.log_start_offset()).contains(&request.offset) {
-            // A follower's offsets show whether any replica still has these records.
-            if let Some(fetched) = read.follower {
-                self.record_follower_fetch(cx, partition.id, fetched);
-            }
-            // The reader retries until a complete replica leads, instead of skipping them.
-            return Some(Err(ErrorCode::KafkaStorageError));
-        }
 
         // The leader may have the offset, and OFFSET_OUT_OF_RANGE would make a consumer skip records.
         if !partition.is_leading() && partition.is_outside_isr(cx) {
@@ -312,7 +304,7 @@ impl Partition {
         ReadDone {
             high_watermark: self.log.high_watermark().0,
             last_stable_offset: self.log.last_stable_offset().0,
-            log_start_offset: self.log.partition_start_offset().0,
+            log_start_offset: self.log.log_start_offset().0,
             ..ReadDone::default()
         }
     }

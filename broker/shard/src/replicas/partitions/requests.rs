@@ -193,8 +193,8 @@ impl Partition {
             .epoch_end(LeaderEpoch(request.last_fetched_epoch))
             .ok_or(ErrorCode::OffsetOutOfRange)?;
         let has_diverged = epoch < request.last_fetched_epoch || end < request.offset;
-        // A shortened log cannot tell how far before its start the other one diverges.
-        if has_diverged && self.log.is_shortened() && end <= self.log.log_start_offset().0 {
+        // The other log may diverge anywhere within the removed segments.
+        if has_diverged && self.log.is_unknown_before(Offset(end)) {
             return Err(ErrorCode::KafkaStorageError);
         }
         Ok(has_diverged.then_some(ReadRedirect::Diverging(epoch, end)))
@@ -264,7 +264,7 @@ impl Partition {
         match spec {
             OffsetSpec::Latest => Some(response_with(self.limit(read_committed), epoch)),
             OffsetSpec::LogEnd => Some(response_with(self.log.log_end_offset(), epoch)),
-            OffsetSpec::Earliest => Some(start_at(self.log.partition_start_offset())),
+            OffsetSpec::Earliest => Some(start_at(self.log.log_start_offset())),
             OffsetSpec::EarliestLocal => Some(start_at(self.log.local_start_offset())),
             OffsetSpec::LastTiered | OffsetSpec::PendingUpload => {
                 Some(OwnerResponse::Offset(Ok(NOTHING_FOUND)))
@@ -306,9 +306,7 @@ impl Partition {
     ) -> Result<ListedOffset, ErrorCode> {
         match outcome {
             // An earlier match may be among the records that only other replicas have.
-            TimestampOutcome::Found(record)
-                if self.log.is_shortened() && record.offset <= self.log.log_start_offset() =>
-            {
+            TimestampOutcome::Found(record) if self.log.is_unknown_before(record.offset) => {
                 Err(ErrorCode::KafkaStorageError)
             }
             TimestampOutcome::Found(record) if record.offset < self.limit(read_committed) => {

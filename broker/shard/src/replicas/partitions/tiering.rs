@@ -151,8 +151,7 @@ impl Partition {
                 || Losses::of(&cx.image, &self.topic, self.id.index).is_suspected());
         // A leader's role says whether its log may lack records of the store. `origin` is set until
         // the log has been checked against the store.
-        // A shortened leader would trim the tier to its own start.
-        let role = if metadata.leader != BrokerId(cx.setup.node_id) || self.log.is_shortened() {
+        let role = if metadata.leader != BrokerId(cx.setup.node_id) {
             Role::Follower
         } else if store_id(&cx.image).is_none() {
             Role::Leader

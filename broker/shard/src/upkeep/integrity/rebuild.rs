@@ -65,12 +65,6 @@ impl Stage {
         let must_leave = matches!(remedy, Some(Remedy::InPlace | Remedy::Rebuild));
 
         match self {
-            // The partition's start has reached that of the log.
-            Self::Outside { since, mismatch: Some(Mismatch::Shortened) }
-                if !partitions.get(id).is_some_and(|partition| partition.log.is_shortened()) =>
-            {
-                Self::Outside { since, mismatch: None }.next(cx, partitions, damaged, id)
-            }
             Self::Outside { since, mismatch }
                 if !is_leader && (must_leave || mismatch.is_some()) =>
             {
@@ -182,15 +176,7 @@ impl Rebuilds {
             return Some(Disposal::Keep);
         };
 
-        // A shortened log keeps what it has until the whole partition fits.
-        let mut bytes = stored_bytes(cx, &partition.log);
-        if mismatch == Some(Mismatch::Shortened) {
-            if partition.awaited_room(cx).is_some() {
-                return None;
-            }
-            bytes = bytes.saturating_add(partition.missing_bytes(cx));
-        }
-
+        let bytes = stored_bytes(cx, &partition.log);
         let (permit, disposal) = match budget.begin_rebuild(bytes) {
             Ok(permit) => (permit, Disposal::Keep),
             Err(RebuildRefusal::Busy) => {
@@ -253,8 +239,8 @@ impl Rebuilds {
     }
 }
 
-/// Whether a log is only a part of what enough in-sync replicas have. It is shortened, or its
-/// leader has accepted its last epoch and has committed records beyond its end.
+/// Whether a log is only a part of what enough in-sync replicas have. Its leader has accepted
+/// its last epoch and has committed records beyond its end.
 fn is_superseded(cx: &Context, partition: &Partition, mismatch: Option<Mismatch>) -> bool {
     let (Some(replica), Some(metadata)) = (&partition.replica, cx.partition_metadata(partition.id))
     else {
@@ -262,8 +248,7 @@ fn is_superseded(cx: &Context, partition: &Partition, mismatch: Option<Mismatch>
     };
     // A second in-sync replica covers damage on the leader, which a follower cannot see.
     let copies_min = replica.min_isr.max(2).min(metadata.replicas.len().saturating_sub(1)).max(1);
-    matches!(mismatch, Some(Mismatch::BehindCompaction | Mismatch::Shortened))
-        && metadata.isr.len() >= copies_min
+    mismatch == Some(Mismatch::BehindCompaction) && metadata.isr.len() >= copies_min
 }
 
 /// Whether a replica still has to catch up, and has a leader from which it can.
@@ -337,13 +322,6 @@ impl UpkeepMut<'_> {
             *mismatch = None;
         }
 
-        let is_shortened =
-            self.replicas.partitions().get(id).is_some_and(|found| found.log.is_shortened());
-        let is_outside = matches!(self.state.rebuilds.stages.get(&id), Some(Stage::Outside { .. }));
-        if is_shortened && !is_outside {
-            self.on_mismatch(cx, id, Mismatch::Shortened);
-        }
-
         self.scrubber().retry_repairs(cx, id);
         self.advance_rebuild_stage(cx, id);
     }
@@ -410,7 +388,6 @@ impl UpkeepMut<'_> {
         let reason = match mismatch {
             Some(Mismatch::BehindCompaction) => "was behind for longer than delete.retention.ms",
             Some(Mismatch::MissingStart) => "lacks the first offsets of a compacted log",
-            Some(Mismatch::Shortened) => "lacks the oldest records of its partition",
             None => "cannot be repaired in place",
         };
         let fate = match &old {

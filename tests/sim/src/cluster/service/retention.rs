@@ -76,7 +76,7 @@ impl Guard {
     pub(super) fn check(self, cluster: &Cluster) -> Checked {
         for node in &cluster.nodes {
             for (index, log) in node.logs_of(TOPIC) {
-                let start = log.partition_start_offset();
+                let start = log.log_start_offset();
                 if start > self.starts[index as usize] {
                     return Err(format!(
                         "{TOPIC}-{index} starts at {start} on node {}",
@@ -87,6 +87,10 @@ impl Guard {
         }
         Ok(())
     }
+}
+
+fn lacks_start(log: &Log) -> bool {
+    log.remaining_start_offset() > log.log_start_offset()
 }
 
 /// Runs the simulation of one seed.
@@ -346,7 +350,7 @@ impl Run {
         world.set_faults(Faults { disk_bytes_max, ..Faults::none() });
         self.cluster.nodes[troubled].resume();
         self.idle(25)?;
-        let shortened = logs(&self.cluster.nodes[troubled]).filter(|log| log.is_shortened());
+        let shortened = logs(&self.cluster.nodes[troubled]).filter(|log| lacks_start(log));
         require(shortened.count() == REPLICAS, "the replicas keep what they have")?;
         require(is_outside_isrs(&self.cluster, troubled), "they stay out of the ISRs")?;
 
@@ -369,11 +373,11 @@ impl Run {
         let request = fetch_request(TOPIC, 0, 0);
         let response = self.call_node(troubled, &request, 12)?;
         let code = response.map(|response| response.responses[0].partitions[0].error_code);
-        require(code == Some(ErrorCode::KafkaStorageError.code()), "a consumer must retry")?;
+        require(code == Some(ErrorCode::CorruptMessage.code()), "no consumer skips the records")?;
 
         self.cluster.nodes[next(troubled)].resume();
         self.await_cluster("both replicas are complete", |cluster| {
-            is_in_sync(cluster) && !logs(&cluster.nodes[troubled]).any(Log::is_shortened)
+            is_in_sync(cluster) && !logs(&cluster.nodes[troubled]).any(lacks_start)
         })?;
         self.cluster.rules.set_stale(None);
         self.read(TOPIC, 0, 0)
@@ -397,7 +401,7 @@ impl Run {
 
         self.cluster.nodes[leader].resume();
         self.await_cluster("both replicas are complete", |cluster| {
-            is_in_sync(cluster) && !logs(&cluster.nodes[troubled]).any(Log::is_shortened)
+            is_in_sync(cluster) && !logs(&cluster.nodes[troubled]).any(lacks_start)
         })?;
         self.cluster.rules.set_stale(None);
         Ok(())

@@ -208,8 +208,8 @@ fn route_request(target: &str, is_trusted: bool, sources: &MetricSources) -> Rep
     let is_restricted = !is_trusted && !is_health_check(path) && sources.restricts_clients();
 
     match path {
-        METRICS if is_restricted => Reply::metrics(metrics::text(sources, query, UserNames::Hidden)),
-        METRICS => Reply::metrics(metrics::text(sources, query, UserNames::Shown)),
+        METRICS if is_restricted => Reply::metrics(metrics::text(sources, UserNames::Hidden)),
+        METRICS => Reply::metrics(metrics::text(sources, UserNames::Shown)),
         _ if is_restricted => Reply::forbidden(format!("{RESTRICTION}\n")),
         "/slowest" => Reply::json(slowest::json(sources, millrace_uring::sys::now().mono)),
         "/shards" => Reply::json(shards::json(sources)),

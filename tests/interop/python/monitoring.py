@@ -4,7 +4,6 @@ usage: monitoring.py [SITUATION...]
 """
 
 import json
-import re
 import shutil
 import signal
 import subprocess
@@ -84,9 +83,7 @@ def every_node_reports_the_cluster(it: Cluster) -> None:
     it.wait("both sizes are shown", lambda: values(leader, "/topics?topic=t", "disk_bytes") == [3 * size])
     free, capacity = (leader.metric(f'log_dir_{name}_bytes{{path="{leader.data}"}}') for name in ("free", "capacity"))
     it.checks.true("the disk's space", 0 < free < capacity == shutil.disk_usage(leader.data).total)
-    promtool(it, "check", "metrics", text=leader.get("/metrics?deprecated=false"))
-    objections = re.findall(r"(?m)^\w+", promtool(it, "check", "metrics", text=leader.get("/metrics"), status=3))
-    it.checks.equal("lint", objections, ["millrace_compaction_run_milliseconds_total", "millrace_throttle_ms_total"])
+    promtool(it, "check", "metrics", text=leader.get("/metrics"))
 
     # https://github.com/provectus/kafka-ui/issues/3416, https://github.com/redpanda-data/console/issues/2573
     survivor, other = (node for node in nodes if node is not leader)
@@ -127,7 +124,7 @@ def dedicated_roles_report_over_sasl_ssl(it: Cluster) -> None:
     # The three days of validity began yesterday.
     it.checks.equal("days until the expiry", round((expiry - time.time()) / 86400), 2)
     it.wait("the page warns", lambda: "certificate of node 1 expires" in str(get(broker)["warnings"]))
-    promtool(it, "check", "metrics", text=broker.get("/metrics?deprecated=false"))
+    promtool(it, "check", "metrics", text=broker.get("/metrics"))
     controller.kill()
     it.wait("the broker misses its controller", lambda: broker.metric("quorum_has_leader") == 0)
 

@@ -7,8 +7,7 @@ use std::fmt::Write;
 use super::errors::error_families;
 use super::groups::group_families;
 use super::metrics::{
-    COUNTER, DEPRECATED, Family, broker_families, driver_families, latency_family,
-    process_families, stage_family,
+    Family, broker_families, driver_families, latency_family, process_families, stage_family,
 };
 use super::overload::overload_families;
 use super::percentiles::percentile_family;
@@ -33,7 +32,7 @@ by HTTP Basic authentication or as a bearer token. Without it, a node with authe
 
 | Path | Response |
 |---|---|
-| `/metrics` | Prometheus text format 0.0.4. With `?deprecated=false`, it omits the two deprecated names |
+| `/metrics` | Prometheus text format 0.0.4 |
 | `/slowest` | JSON: the slowest requests of the current and the previous minute with their stages, at most 16 per shard and minute |
 | `/page` | The [admin page](MONITORING.md#the-admin-page). Browsers also get it at `/` |
 | `/cluster` | JSON: the nodes, the controller, the totals and the problems of the whole cluster |
@@ -74,8 +73,6 @@ fn metrics_md() -> String {
     table(&mut out, "Errors and rebalances", &error_families());
     table(&mut out, "Backpressure and memory", &overload_families());
     table(&mut out, "Slow followers", &slow_follower_families());
-    let replacements = DEPRECATED.map(|(_, name, help)| Family::new(name, COUNTER, help));
-    table(&mut out, "Replacements for deprecated names", &replacements);
 
     out.push_str(
         "\n## Quorum, disks, certificates, shards and topics\n\nThe figures of topics are updated every 5 s, \

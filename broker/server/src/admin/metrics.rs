@@ -53,6 +53,10 @@ pub(super) fn broker_families() -> Vec<Family> {
         Kind::Counter => {
             Family::new(&format!("millrace_{}_total", described.name), COUNTER, described.help)
         }
+        Kind::Millis => {
+            let name = described.name.trim_end_matches("_ms");
+            Family::new(&format!("millrace_{name}_seconds_total"), COUNTER, described.help)
+        }
         Kind::Gauge | Kind::Max => {
             Family::new(&format!("millrace_{}", described.name), GAUGE, described.help)
         }
@@ -125,28 +129,12 @@ pub(super) fn process_families() -> [Family; 10] {
     ]
 }
 
-/// The released counters whose names break Prometheus's conventions, each with the name and the
-/// description of its replacement in seconds.
-pub(super) const DEPRECATED: [(&str, &str, &str); 2] = [
-    (
-        "millrace_throttle_ms_total",
-        "millrace_throttle_seconds_total",
-        "Total time for which quotas throttled connections.",
-    ),
-    (
-        "millrace_compaction_run_milliseconds_total",
-        "millrace_compaction_run_seconds_total",
-        "Total duration of completed compactions.",
-    ),
-];
-
-/// Renders all metrics, or all but the deprecated ones if the query has `deprecated=false`.
-pub(super) fn text(sources: &MetricSources, query: &str, users: UserNames) -> String {
+/// Renders all metrics.
+pub(super) fn text(sources: &MetricSources, users: UserNames) -> String {
     let shards = sources.counters();
     let mut out = Exposition::default();
 
-    let omits_deprecated = query.split('&').any(|parameter| parameter == "deprecated=false");
-    write_broker_metrics(&mut out, &shards, omits_deprecated);
+    write_broker_metrics(&mut out, &shards);
     write_api_latencies(&mut out, &shards);
     write_stage_latencies(&mut out, &shards);
     sources.percentiles.write(&mut out, &shards, millrace_uring::sys::mono());
@@ -162,19 +150,14 @@ pub(super) fn text(sources: &MetricSources, query: &str, users: UserNames) -> St
     out.into_text()
 }
 
-fn write_broker_metrics(out: &mut Exposition, shards: &[&Counters], omits_deprecated: bool) {
-    for (family, total) in broker_families().iter().zip(aggregate(shards)) {
-        let replacement = DEPRECATED.iter().find(|(deprecated, ..)| *deprecated == family.name);
-        if let Some((_, name, help)) = replacement {
-            // The deprecated counters are in milliseconds.
-            let total_us = total.saturating_mul(1000);
-            out.scalar(&Family::new(name, COUNTER, help), seconds(total_us));
-            if omits_deprecated {
-                continue;
-            }
-        }
-
-        let value = if total == UNBOUNDED { "+Inf".to_owned() } else { total.to_string() };
+fn write_broker_metrics(out: &mut Exposition, shards: &[&Counters]) {
+    let totals = Counters::DESCRIBED.iter().zip(aggregate(shards));
+    for (family, (described, total)) in broker_families().iter().zip(totals) {
+        let value = match described.kind {
+            Kind::Millis => seconds(total.saturating_mul(1000)),
+            _ if total == UNBOUNDED => "+Inf".to_owned(),
+            Kind::Counter | Kind::Gauge | Kind::Max => total.to_string(),
+        };
         out.scalar(family, value);
     }
 }
@@ -187,7 +170,7 @@ fn aggregate(shards: &[&Counters]) -> [u64; Counters::DESCRIBED.len()] {
             let total = totals[index];
             totals[index] = match Counters::DESCRIBED[index].kind {
                 Kind::Gauge if total == UNBOUNDED || value == UNBOUNDED => UNBOUNDED,
-                Kind::Counter | Kind::Gauge => total.wrapping_add(value),
+                Kind::Counter | Kind::Millis | Kind::Gauge => total.wrapping_add(value),
                 Kind::Max => total.max(value),
             };
         }
@@ -304,7 +287,7 @@ mod tests {
     #[test]
     fn shards_are_summed() {
         // Two shards have counted 2 and 40 requests, and a third has not started.
-        let text = text(&sources(), "", UserNames::Shown);
+        let text = text(&sources(), UserNames::Shown);
         assert!(text.contains("\nmillrace_requests_total 42\n"), "{text}");
         assert!(text.contains("\nmillrace_shards 3\n"));
     }
@@ -312,7 +295,7 @@ mod tests {
     #[test]
     fn a_histogram_is_cumulative_and_ends_at_infinity() {
         // Two shards have each recorded one Produce request of 3 µs.
-        let text = text(&sources(), "", UserNames::Shown);
+        let text = text(&sources(), UserNames::Shown);
         let bucket = |le: &str| {
             let start = format!("millrace_request_seconds_bucket{{api=\"Produce\",le=\"{le}\"}} ");
             let line = text.lines().find_map(|line| line.strip_prefix(start.as_str()));
@@ -331,7 +314,7 @@ mod tests {
         let counters = sources.shards[0].get().expect("begun");
         counters.stage(Stage::Sync).observe(5_000_000);
 
-        let text = text(&sources, "", UserNames::Shown);
+        let text = text(&sources, UserNames::Shown);
         assert!(text.contains("millrace_stage_seconds_count{stage=\"sync\"} 1\n"), "{text}");
         assert!(text.contains("millrace_stage_seconds_sum{stage=\"sync\"} 0.005\n"));
         assert!(text.contains("millrace_stage_seconds_count{stage=\"park\"} 0\n"));

@@ -99,6 +99,8 @@ pub(super) const API_KEYS: usize = 96;
 pub enum Kind {
     /// The value only increases, and is summed over the shards.
     Counter,
+    /// The value is a counter of milliseconds, which `/metrics` shows in seconds.
+    Millis,
     /// The value rises and falls, and is summed over the shards.
     Gauge,
     /// The value rises and falls, and the maximum over the shards is reported.
@@ -291,8 +293,8 @@ counters! {
     Counter requests_throttled,
     /// Requests to create or delete partitions that were throttled by `controller_mutation_rate`.
     Counter mutations_throttled,
-    /// Total time for which quotas throttled connections, in milliseconds. Deprecated.
-    Counter throttle_ms,
+    /// Total time for which quotas throttled connections.
+    Millis throttle_ms,
     /// Bytes of batches accepted for appending.
     Counter bytes_in,
     /// Records accepted for appending.
@@ -566,8 +568,8 @@ counters! {
     Max tier_upload_lag_seconds,
     /// Completed compactions.
     Counter compaction_runs,
-    /// Total duration of completed compactions, in milliseconds. Deprecated.
-    Counter compaction_run_milliseconds,
+    /// Total duration of completed compactions.
+    Millis compaction_run_ms,
     /// Compactions in progress.
     Gauge compaction_running,
     /// Bytes that compaction has read, both passes together.

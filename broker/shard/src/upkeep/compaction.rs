@@ -488,7 +488,7 @@ impl CompactionsMut<'_> {
         cx.counters.compaction_records_removed.add(report.removed_records);
         if let Some(running) = &self.state.running {
             let ms = cx.now.mono.since(running.since) / 1_000_000;
-            cx.counters.compaction_run_milliseconds.add(ms);
+            cx.counters.compaction_run_ms.add(ms);
         }
 
         if let Some(partition) = self.partitions.at(slot) {

@@ -50,7 +50,7 @@ pub(crate) use startup_state::{
     Location, LogOffsets, MARKER_SHARD, StartupState, add_offsets, checkpoint_name,
     checkpointed_shard, other_replicas,
 };
-pub(crate) use tokens::{CLOCK_OWNER, COMPRESSOR_OWNER, LOG_OWNER_BASE, SPACE_OWNER, TokenOwner};
+pub(crate) use tokens::{LOG_OWNER_BASE, TokenOwner};
 pub(crate) use topics::{OFFSETS_TOPIC, TopicInfo};
 
 use std::collections::VecDeque;
@@ -205,7 +205,7 @@ impl Context {
             clock: clock::ShardClock::default(),
             ops: Vec::new(),
             segment_files: SegmentFiles::new(
-                tokens::SEGMENT_FILES_OWNER,
+                TokenOwner::SegmentFiles.id(),
                 TokenOwner::Move.id(),
                 LOG_OWNER_BASE,
                 setup.shared.limits.compression.cache(&setup.shared.memory),

@@ -31,8 +31,8 @@ use crate::api::{Api, Delegation, Handler};
 use crate::context::messages::{MessageBatch, Routing};
 use crate::context::tokens::TokenOwner;
 use crate::context::{
-    AdminResponse, CLOCK_OWNER, COMPRESSOR_OWNER, Context, DiskSpace, FetchMessage, LOG_OWNER_BASE,
-    Message, OwnerResponse, Phase, Recipient, SPACE_OWNER,
+    AdminResponse, Context, DiskSpace, FetchMessage, LOG_OWNER_BASE, Message, OwnerResponse, Phase,
+    Recipient,
 };
 use crate::coordinators::groups::GroupState;
 use crate::coordinators::{CoordinatorMessage, Coordinators, CoordinatorsMut};
@@ -317,21 +317,6 @@ impl Shard {
     /// Passes a completion to the owner of its token, which is a component or a partition's log.
     fn on_token_completion(&mut self, token: Token, completion: Completion<MessageBatch>) {
         let Some(owner) = TokenOwner::of(token) else {
-            if token.owner == COMPRESSOR_OWNER {
-                return self
-                    .upkeep
-                    .on(&mut self.replicas)
-                    .on_compression_completion(&mut self.cx, completion);
-            }
-            if token.owner == SPACE_OWNER {
-                return self
-                    .upkeep
-                    .on(&mut self.replicas)
-                    .on_space_completion(&self.cx, token, completion);
-            }
-            if token.owner == CLOCK_OWNER {
-                return;
-            }
             let slot = token.owner - LOG_OWNER_BASE;
             return self.replicas.on_log_completion(
                 &mut self.cx,
@@ -380,6 +365,18 @@ impl Shard {
             TokenOwner::Telemetry => self.handler().on_push_decoded(token, completion),
             TokenOwner::Validation => self.handler().on_offloaded_validation(completion),
             TokenOwner::Compaction => self.upkeep.on_cleaner_completion(&mut self.cx, completion),
+            TokenOwner::Compressor => {
+                let mut upkeep = self.upkeep.on(&mut self.replicas);
+                upkeep.on_compression_completion(&mut self.cx, completion);
+            }
+            TokenOwner::Space => {
+                self.upkeep.on(&mut self.replicas).on_space_completion(&self.cx, token, completion);
+            }
+            // Nothing waits for the clock's writes.
+            TokenOwner::Clock => {}
+            TokenOwner::SegmentFiles => {
+                debug_assert!(false, "the layer takes its completions before they are routed");
+            }
         }
     }
 

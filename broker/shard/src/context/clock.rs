@@ -1,9 +1,9 @@
 //! Gives each turn the time that the node believes ([`crate::shared::clock`]).
 
-use millrace_io::{Mono, Now, Op, ShardId, Token, WallMs};
+use millrace_io::{Mono, Now, Op, ShardId, WallMs};
 use millrace_replication::BrokerId;
 
-use crate::context::{CLOCK_OWNER, Context, Phase};
+use crate::context::{Context, Phase, TokenOwner};
 use crate::shared::clock::{NodeTime, OtherBrokers, STEP_FILE, Trust, offset_ms};
 
 /// A shard evaluates the clocks again after this many milliseconds, or after a step of that size.
@@ -71,7 +71,7 @@ impl Context {
             && self.is_serving()
         {
             self.ops.push(Op::WriteWhole {
-                token: Token { owner: CLOCK_OWNER, seq: 0 },
+                token: TokenOwner::Clock.token(0),
                 path: self.setup.log_dirs[dir].path.join(STEP_FILE),
                 content: content.into(),
             });

@@ -4,13 +4,6 @@ use millrace_io::Token;
 
 /// Partitions' logs use this owner plus their slot. The owners below it are [`TokenOwner`]s.
 pub(crate) const LOG_OWNER_BASE: u32 = 32;
-/// The owners of segment compression are no [`TokenOwner`]s, whose variants are a released interface.
-pub(crate) const SEGMENT_FILES_OWNER: u32 = LOG_OWNER_BASE - 1;
-pub(crate) const COMPRESSOR_OWNER: u32 = LOG_OWNER_BASE - 2;
-/// The owner of the disks' histories. The sequence number is the index of the log directory.
-pub(crate) const SPACE_OWNER: u32 = LOG_OWNER_BASE - 3;
-/// The owner of the writes that store a step of the clock. Their results are ignored.
-pub(crate) const CLOCK_OWNER: u32 = LOG_OWNER_BASE - 4;
 
 /// Defines [`TokenOwner`] together with the list that maps an id back to its variant.
 macro_rules! token_owners {
@@ -78,12 +71,20 @@ token_owners! {
     Balancer,
     /// The compression of merged batches at a high level.
     Merging,
+    /// The layer that presents compressed segments as their original files.
+    SegmentFiles,
+    /// The compression of closed segments.
+    Compressor,
+    /// The disks' histories. The sequence number is the index of the log directory.
+    Space,
+    /// The writes that store a step of the clock.
+    Clock,
 }
 
-const _: () = assert!(OWNERS.len() <= CLOCK_OWNER as usize);
+const _: () = assert!(OWNERS.len() <= LOG_OWNER_BASE as usize);
 
 impl TokenOwner {
-    /// Returns the owner of a token, or `None` for a partition's log and for the owners above.
+    /// Returns the owner of a token, or `None` for a partition's log.
     #[inline]
     pub(crate) fn of(token: Token) -> Option<Self> {
         OWNERS.get(token.owner as usize).copied()

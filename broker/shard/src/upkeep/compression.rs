@@ -26,7 +26,7 @@ use tracing::{debug, info, warn};
 
 use self::marks::Marks;
 use self::uncompressed::Uncompressed;
-use crate::context::{COMPRESSOR_OWNER, Context, MessageBatch, PartitionId};
+use crate::context::{Context, MessageBatch, PartitionId, TokenOwner};
 use crate::replicas::sizes::saved_bytes;
 use crate::replicas::{Compression, Partition};
 use crate::upkeep::integrity::damage::RETRY_MS_MAX;
@@ -87,7 +87,7 @@ impl Compressor {
             previous: None,
             active: None,
             marks: Marks::default(),
-            tasks: Tasks::new(COMPRESSOR_OWNER),
+            tasks: Tasks::new(TokenOwner::Compressor.id()),
             trend_start: (Mono(0), 0),
             is_behind: false,
             has_urgent_segment: false,

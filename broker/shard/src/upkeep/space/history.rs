@@ -5,12 +5,12 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use millrace_io::{Completion, IoError, IoErrorKind, Mono, Op, Token};
+use millrace_io::{Completion, IoError, IoErrorKind, Mono, Op};
 use millrace_logging::target;
 use millrace_replication::BrokerId;
 use tracing::warn;
 
-use crate::context::{Context, MessageBatch, PartitionId, SPACE_OWNER};
+use crate::context::{Context, MessageBatch, PartitionId, TokenOwner};
 use crate::shared::limits::DiskHistory;
 
 pub(super) const FILE_NAME: &str = "millrace-disk.checkpoint";
@@ -61,7 +61,7 @@ impl HistoryFile {
             return;
         }
 
-        let token = Token { owner: SPACE_OWNER, seq: u32::try_from(dir).expect("there are few") };
+        let token = TokenOwner::Space.token(u32::try_from(dir).expect("there are few"));
         if !self.is_read {
             self.is_busy = true;
             cx.ops.push(Op::ReadWhole { token, path: path(cx, dir), length_max: FILE_BYTES_MAX });

@@ -56,14 +56,11 @@ fn main() -> ExitCode {
     millrace_uring::abort_on_panic();
     exit_on_signals_as_init();
 
-    if let Some(dev) = Dev::read() {
-        return develop(dev);
-    }
-
     let arguments = Arguments::read();
     match arguments.command {
         None => serve(arguments.serve),
         Some(Command::Serve(flags)) => serve(flags),
+        Some(Command::Dev(dev)) => develop(dev),
         Some(Command::Tool(tool)) => millrace_cli::run(tool, &TABLES),
     }
 }
@@ -197,9 +194,8 @@ fn read_config(serve: Serve) -> Result<Loaded, Box<dyn Error>> {
 
     let mut environment = environment()?;
     // The shell or the pod of a developer may hold the variables of a real node.
-    let is_dev = Dev::read().is_some();
     let ignored: Vec<String> = environment
-        .extract_if(.., |(name, _)| is_dev && env::describes_deployment(name))
+        .extract_if(.., |(name, _)| serve.is_dev && env::describes_deployment(name))
         .map(|(name, _)| name)
         .collect();
 

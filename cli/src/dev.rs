@@ -3,12 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser};
+use clap::Args;
 use tempfile::TempDir;
 
-use crate::{Arguments, Serve, key_value, output, without_secrets};
-
-const NAME: &str = "dev";
+use crate::{Serve, key_value, output};
 
 /// The settings that spare a developer waits and noise. Flags override them.
 const SETTINGS: [(&str, &str); 7] = [
@@ -25,12 +23,8 @@ const SETTINGS: [(&str, &str); 7] = [
 const CONTRACT: (&str, &str) = ("millrace.durability", "page-cache");
 const CONTRACT_VARIABLE: &str = "KAFKA_MILLRACE_DURABILITY";
 
-/// Run a broker for development, with temporary data and no delay for new groups.
-#[derive(Debug, Parser)]
-#[command(name = NAME, after_help = examples![
-    "dev",
-    "dev --listen 127.0.0.1:0    use a free port, and print it",
-])]
+/// The options of `millrace dev`.
+#[derive(Debug, Args)]
 pub struct Dev {
     /// The address to listen on [default: port 9092 of localhost].
     #[arg(long, value_name = "HOST:PORT")]
@@ -50,22 +44,6 @@ pub struct Dev {
 }
 
 impl Dev {
-    /// Returns the options if this is the command of the process. Exits if they are invalid.
-    ///
-    /// [`crate::Command`] is released and cannot grow, so [`Arguments::read`] does not return them.
-    pub fn read() -> Option<Self> {
-        if std::env::args_os().nth(1)? != NAME {
-            return None;
-        }
-
-        let matches = Arguments::command().try_get_matches();
-        let matches = matches.unwrap_or_else(|error| without_secrets(error).exit());
-        Some(
-            Self::from_arg_matches(matches.subcommand_matches(NAME)?)
-                .unwrap_or_else(|error| error.exit()),
-        )
-    }
-
     /// Creates the broker's directory.
     pub fn prepare(self) -> io::Result<DevBroker> {
         let directory = tempfile::Builder::new().prefix("millrace-dev-").tempdir()?;
@@ -99,6 +77,7 @@ impl DevBroker {
             io_backend: None,
             set: defaults.chain(set.iter().cloned()).collect(),
             check_config: false,
+            is_dev: true,
         }
     }
 

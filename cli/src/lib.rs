@@ -89,7 +89,6 @@ Run `millrace COMMAND --help` for details.";
 #[derive(Debug, Parser)]
 #[command(name = "millrace", version = version::description())]
 #[command(args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
-#[command(subcommands = [Dev::command()])]
 pub struct Arguments {
     /// The command. Without one, the broker runs.
     #[command(subcommand)]
@@ -146,6 +145,12 @@ pub enum Command {
     /// Run the broker (the default command).
     #[command(after_help = examples!["serve --data-dir data --listen 127.0.0.1:9092"])]
     Serve(Serve),
+    /// Run a broker for development, with temporary data and no delay for new groups.
+    #[command(after_help = examples![
+        "dev",
+        "dev --listen 127.0.0.1:0    use a free port, and print it",
+    ])]
+    Dev(Dev),
     /// Any other command.
     #[command(flatten)]
     Tool(Tool),
@@ -187,9 +192,12 @@ pub struct Serve {
     /// are valid, and otherwise 78.
     #[arg(long)]
     pub check_config: bool,
+    /// Whether these options stand for those of `millrace dev`.
+    #[arg(skip)]
+    pub is_dev: bool,
 }
 
-/// The commands other than `serve`.
+/// The commands other than `serve` and `dev`.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
     /// Create, list, describe, alter, trim and delete topics.

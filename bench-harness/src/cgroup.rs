@@ -50,11 +50,6 @@ impl CpuUsage {
             throttled_periods: self.throttled_periods.saturating_sub(earlier.throttled_periods),
         }
     }
-
-    /// Returns the fraction of periods in which the group exhausted its quota.
-    pub fn throttled_share(self) -> f64 {
-        self.throttled_periods as f64 / self.periods.max(1) as f64
-    }
 }
 
 impl Cgroup {

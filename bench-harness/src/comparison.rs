@@ -12,7 +12,7 @@
 
 pub(crate) mod attempt;
 pub(crate) mod cluster;
-pub(crate) mod targets;
+pub mod targets;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

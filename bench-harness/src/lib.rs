@@ -27,7 +27,7 @@ pub mod canary;
 pub mod cgroup;
 pub mod chart;
 pub mod compare;
-mod comparison;
+pub mod comparison;
 pub mod figures;
 pub mod fleet;
 pub mod headline;

@@ -27,7 +27,7 @@ use millrace_bench::baseline::{self, Files, Kind, Loop};
 use millrace_bench::canary;
 use millrace_bench::figures::Figures;
 use millrace_bench::report::{self, Report};
-use millrace_bench::results::draw_report;
+use millrace_bench::results::Results;
 use millrace_bench::rounds::Rounds;
 use millrace_bench::server::{Placement, Spec};
 use millrace_bench::suites::{
@@ -851,7 +851,7 @@ fn groups(args: &GroupsArgs) -> Result<()> {
 }
 
 fn plot(args: &PlotArgs) -> Result<()> {
-    let files = draw_report(&args.report, &args.out)?;
+    let files = Results::read(&args.report)?.draw(&args.out)?;
     ensure!(!files.is_empty(), "{} has no valid figures to draw", args.report.display());
 
     for file in files {

@@ -27,6 +27,8 @@ pub enum Results {
     Runs(Vec<RunResult>),
     /// The report of `max`.
     Maximum(Maximum),
+    /// The report of `max` on several targets.
+    Maxima(Vec<Maximum>),
     /// The report of `compare --target`.
     Comparison(Vec<Comparison>),
     /// The report of `table`.
@@ -44,7 +46,9 @@ pub enum Results {
 impl Results {
     /// Reads a report.
     pub fn read(path: &Path) -> Result<Self> {
-        Self::from_json(read_report(path)?).with_context(|| not_a_report(path))
+        let json = read_json(path).context("expected a report that --json wrote")?;
+        Self::from_json(json)
+            .with_context(|| format!("{} is not a report that --json wrote", path.display()))
     }
 
     fn from_json(json: Value) -> serde_json::Result<Self> {
@@ -53,6 +57,8 @@ impl Results {
 
         if has("/0/sides") {
             from_value(json).map(Self::Comparison)
+        } else if has("/0/tried") {
+            from_value(json).map(Self::Maxima)
         } else if json.is_array() {
             from_value(json).map(Self::Runs)
         } else if has("/tried") {
@@ -94,6 +100,11 @@ impl Results {
                 plots.lines(&chart.title, &chart)?;
                 plots.table(&figures_table(&tried_figures(maximum)))?;
             }
+            Self::Maxima(maxima) => {
+                let (chart, dots) = html::p99_by_throughput(maxima);
+                plots.dotted_lines(&chart.title, &chart, &dots)?;
+                plots.table(&figures_table(&maxima_figures(maxima)))?;
+            }
             Self::Comparison(workloads) => {
                 for comparison in workloads {
                     plots.bars(&cpu_chart(comparison))?;
@@ -122,30 +133,6 @@ impl Results {
         }
         Ok(plots.files)
     }
-}
-
-/// Draws the report at `path` into `dir`, and returns the paths of the SVG files. That may also be the
-/// report of `max` on several targets, for which [`Results`] has no variant.
-pub fn draw_report(path: &Path, dir: &Path) -> Result<Vec<PathBuf>> {
-    let json = read_report(path)?;
-    if json.pointer("/0/tried").is_none() {
-        return Results::from_json(json).with_context(|| not_a_report(path))?.draw(dir);
-    }
-
-    let maxima: Vec<Maximum> = from_value(json).with_context(|| not_a_report(path))?;
-    let (chart, dots) = html::p99_by_throughput(&maxima);
-    let mut plots = Plots::create(dir)?;
-    plots.dotted_lines(&chart.title, &chart, &dots)?;
-    plots.table(&figures_table(&maxima_figures(&maxima)))?;
-    Ok(plots.files)
-}
-
-fn read_report(path: &Path) -> Result<Value> {
-    read_json(path).context("expected a report that --json wrote")
-}
-
-fn not_a_report(path: &Path) -> String {
-    format!("{} is not a report that --json wrote", path.display())
 }
 
 fn cpu_chart(comparison: &Comparison) -> BarChart {

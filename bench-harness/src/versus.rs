@@ -8,7 +8,6 @@ use millrace_load::stats::{Estimate, estimate, median};
 use millrace_load::workloads::Load;
 use serde::{Deserialize, Serialize};
 
-pub use crate::comparison::targets::{Running, run_rounds};
 use crate::figures::Figures;
 use crate::plot::marked;
 use crate::run::bottleneck::Resource;

@@ -13,6 +13,7 @@ mod mock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use millrace_bench::baseline::{Files, Kind};
+use millrace_bench::comparison::targets::run_rounds;
 use millrace_bench::perf::end_to_end::{Records, end_to_end};
 use millrace_bench::rounds::Rounds;
 use millrace_bench::run::broker::Broker;
@@ -282,12 +283,12 @@ fn the_highest_rate_is_one_that_the_target_can_take() {
     let plan = Plan { duration_s: 1.0, records_max: None, partitions: 1, producers: 1, ..plan() };
 
     let mut reported = Vec::new();
-    let maximum = find(&target, &plan, options, &AtomicBool::new(false), |event| {
+    let searched = find(&[target], &plan, options, &AtomicBool::new(false), |_, event| {
         if let Event::RateTrial(tried) = event {
             reported.push(tried.rate);
         }
     });
-    let maximum = maximum.unwrap();
+    let maximum = searched.unwrap().maxima.remove(0);
 
     assert_eq!(reported.len(), maximum.tried.len());
     assert!(maximum.tried.iter().any(|trial| trial.limit.is_some()), "{reported:?}");
@@ -313,12 +314,11 @@ fn comparison_alternates_targets_and_reports_lost_records_first() {
     let rounds = Rounds { warmup: 0, measured: 2 };
 
     let mut order = Vec::new();
-    let comparison =
-        versus::run_rounds(&targets, &load, rounds, &AtomicBool::new(false), |running| {
-            if order.last() != Some(&running.target.to_owned()) {
-                order.push(running.target.to_owned());
-            }
-        });
+    let comparison = run_rounds(&targets, &load, rounds, &AtomicBool::new(false), |running| {
+        if order.last() != Some(&running.target.to_owned()) {
+            order.push(running.target.to_owned());
+        }
+    });
     let comparison = comparison.unwrap();
 
     assert_eq!(order, ["good", "bad", "good"], "A-B-B-A");
@@ -529,9 +529,9 @@ fn an_interrupted_search_reports_its_unconfirmed_rate() {
         MaxOptions { bound: Bound { p99_us: 1e9 }, start: 500.0, precision: 0.5, confirm_s: 1.0 };
     let stop = AtomicBool::new(false);
 
-    let maximum = find(&target, &plan, options, &stop, |event| {
+    let searched = find(&[target], &plan, options, &stop, |_, event| {
         stop.fetch_or(matches!(event, Event::RateTrial(_)), Ordering::Relaxed);
     });
-    let line = text::maximum_line(&maximum.unwrap());
+    let line = text::maximum_line(&searched.unwrap().maxima[0]);
     assert!(line.starts_with("interrupted: 500"), "{line}");
 }

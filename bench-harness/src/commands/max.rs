@@ -5,7 +5,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use millrace_bench::html::{max_page, maxima_page};
 use millrace_bench::report::figures_table;
-use millrace_bench::run::max::{Event, MaxOptions, Maximum, Searched, find_each};
+use millrace_bench::run::max::{Event, MaxOptions, Maximum, Searched, find};
 use millrace_bench::run::search::Bound;
 use millrace_bench::run::text;
 use millrace_bench::units::short;
@@ -84,7 +84,7 @@ pub(crate) fn max_command(args: &MaxArgs) -> Result<()> {
     let bar = progress_bar()?;
     let inputs = args.workload.inputs(&plan);
     let searched = args.target.with_all(&plan, args.files.paths(), inputs, &stop, |targets| {
-        find_each(targets, &plan, options, &stop, |target, event| {
+        find(targets, &plan, options, &stop, |target, event| {
             let prefix =
                 if targets.len() > 1 { format!("{} ", target.name) } else { String::new() };
             match event {

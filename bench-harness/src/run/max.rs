@@ -114,27 +114,13 @@ const TRIES_MAX: usize = 60;
 /// A rate whose p99 misses the limit by less than this factor is tested again, in case of noise.
 const RETRY_FACTOR: f64 = 3.0;
 
-/// Finds the highest rate at which `target` meets the limits. The tested rates replace the pace of
-/// `plan`. Setting `stop` ends the search early with the rates tested so far.
+/// Finds the highest rate at which each target meets the limits. The tested rates replace the pace
+/// of `plan`. Setting `stop` ends the search early with the rates tested so far.
+///
+/// The targets take turns after each run, in the order A-B-B-A, so a change of the machine affects
+/// all alike. Their rates are equal until the first one fails. An error of one target ends only its
+/// own search.
 pub fn find(
-    target: &Target,
-    plan: &Plan,
-    options: MaxOptions,
-    stop: &AtomicBool,
-    mut report: impl FnMut(Event<'_>),
-) -> Result<Maximum> {
-    let targets = std::slice::from_ref(target);
-    let mut searched = find_each(targets, plan, options, stop, |_, event| report(event))?;
-    match searched.failures.pop() {
-        Some(failure) => Err(failure),
-        None => Ok(searched.maxima.pop().expect("each target has a result")),
-    }
-}
-
-/// Like [`find`], for several targets. They take turns after each run, in the order A-B-B-A, so a
-/// change of the machine affects all alike. Their rates are equal until the first one fails.
-/// An error of one target ends only its own search.
-pub fn find_each(
     targets: &[Target],
     plan: &Plan,
     options: MaxOptions,

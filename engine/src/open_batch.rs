@@ -129,35 +129,6 @@ impl<'a> OpenBatch<'a> {
             })
         })
     }
-
-    /// Finds the first record at or after `start` with a timestamp of at least `target`
-    /// milliseconds, for ListOffsets. Records below `start` have been deleted.
-    pub fn first_at_or_after(
-        &self,
-        target: i64,
-        start: Offset,
-    ) -> Result<Option<LogRecord<'_>>, RecordError> {
-        for record in self.records() {
-            let record = record?;
-            if record.timestamp >= target && record.offset >= start {
-                return Ok(Some(record));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Finds the first record with the batch's largest timestamp, for ListOffsets with timestamp
-    /// -3.
-    pub fn first_of_max_timestamp(&self) -> Result<Option<LogRecord<'_>>, RecordError> {
-        let mut best: Option<LogRecord<'_>> = None;
-        for record in self.records() {
-            let record = record?;
-            if best.is_none_or(|best| record.timestamp > best.timestamp) {
-                best = Some(record);
-            }
-        }
-        Ok(best)
-    }
 }
 
 /// Returns the timestamp that consumers see for a record. The sum wraps, as in Kafka.
@@ -188,26 +159,15 @@ mod tests {
     }
 
     #[test]
-    fn a_search_by_timestamp_finds_the_first_record_that_is_late_enough() {
+    fn records_have_their_own_offsets_and_timestamps() {
         for codec in [Codec::None, Codec::Zstd] {
             let bytes = batch(codec, TimestampType::CreateTime);
             let view = BatchView::first(&bytes).expect("batch");
             let open = OpenBatch::open(&view, 1 << 20).expect("opens");
-            let find = |target, start| {
-                open.first_at_or_after(target, Offset(start))
-                    .expect("readable")
-                    .map(|record| (record.offset.0, record.timestamp))
-            };
 
-            // Offsets 100 to 104 have the timestamps 1000, 990, 1020, 1020 and 1010.
-            assert_eq!(find(0, 0), Some((100, 1000)));
-            assert_eq!(find(0, 101), Some((101, 990)));
-            assert_eq!(find(1001, 0), Some((102, 1020)));
-            assert_eq!(find(1001, 104), Some((104, 1010)));
-            assert_eq!(find(1021, 0), None);
-
-            let largest = open.first_of_max_timestamp().expect("readable").expect("one");
-            assert_eq!((largest.offset.0, largest.timestamp), (102, 1020));
+            let records = open.records().map(|record| record.expect("readable"));
+            let found: Vec<_> = records.map(|record| (record.offset.0, record.timestamp)).collect();
+            assert_eq!(found, [(100, 1000), (101, 990), (102, 1020), (103, 1020), (104, 1010)]);
         }
     }
 
@@ -216,7 +176,5 @@ mod tests {
         let bytes = batch(Codec::None, TimestampType::LogAppendTime);
         let open = OpenBatch::open(&BatchView::first(&bytes).expect("batch"), 0).expect("opens");
         assert!(open.records().all(|record| record.expect("readable").timestamp == 1020));
-        let largest = open.first_of_max_timestamp().expect("readable").expect("one");
-        assert_eq!(largest.offset, Offset(100));
     }
 }

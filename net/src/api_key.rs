@@ -316,15 +316,6 @@ impl ApiKey {
         name
     }
 
-    /// The first version with compact lengths and tagged fields, if there is one.
-    #[inline]
-    pub const fn flexible_from(self) -> Option<i16> {
-        match TABLE[self as usize].1 {
-            NEVER => None,
-            version => Some(version),
-        }
-    }
-
     /// True when `version` of this API uses compact lengths and tagged fields.
     #[inline]
     pub const fn is_flexible(self, version: i16) -> bool {

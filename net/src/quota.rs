@@ -20,7 +20,7 @@ mod shared_rates;
 mod spent;
 
 pub use bucket::{Buckets, DebtPolicy, Overdrawn};
-pub use meters::{METERS_MAX, Meters, Usage};
+pub use meters::{METERS_MAX, Meters};
 pub use rate::{Rate, WindowConfig};
 pub use rules::{EntityName, Limit, Rules};
 pub use shared_rates::SharedRates;

@@ -78,15 +78,6 @@ pub fn snapshot_header(last_log_timestamp_ms: i64) -> ControlRecord {
     ControlRecord { key: key(ControlType::SnapshotHeader), value: value.into_vec() }
 }
 
-/// Reads the append time from a snapshot header, in ms since the Unix epoch.
-pub fn read_snapshot_header(value: &[u8]) -> Result<i64, WireError> {
-    let mut reader = Reader::new(value);
-    let _version = reader.i16()?;
-    let timestamp = reader.i64()?;
-    reader.skip_tagged_fields()?;
-    Ok(timestamp)
-}
-
 /// Builds the last record of a snapshot. A snapshot file without it is incomplete.
 pub fn snapshot_footer() -> ControlRecord {
     let mut value = Writer::new();
@@ -225,7 +216,6 @@ mod tests {
         let header = snapshot_header(0x01a2_00ac_f322);
         assert_eq!(hex(&header.key), "00000003");
         assert_eq!(hex(&header.value), "0000000001a200acf32200");
-        assert_eq!(read_snapshot_header(&header.value), Ok(0x01a2_00ac_f322));
 
         let footer = snapshot_footer();
         assert_eq!(hex(&footer.key), "00000004");

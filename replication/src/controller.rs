@@ -64,9 +64,7 @@ pub(crate) use names::collision_key;
 pub use names::{TOPIC_NAME_CHARS_MAX, TopicNameError, check_topic_name, is_internal_topic};
 pub use partitions::{NewPartitions, create_partitions};
 pub use quotas::{AlterQuota, CLIENT_ID, IP, USER, alter_client_quotas};
-pub use reassignment::{
-    FactorChange, OngoingReassignment, Reassignment, alter_reassignments, list_reassignments,
-};
+pub use reassignment::{FactorChange, Reassignment, alter_reassignments};
 pub use recovery::plan_recovery;
 pub use registration::{RegistrationRequest, register, unregister_broker};
 pub use scram::{SCRAM_ITERATIONS, UserResponses, alter_scram_credentials};

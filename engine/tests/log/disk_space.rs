@@ -135,7 +135,8 @@ fn the_minimum_age_counts_from_the_write_and_not_from_the_timestamp() {
     assert_eq!(rig.log.evict(rig.world.now(), Offset(1), &mut rig.ops), 0);
 
     rig.run_for_ms(61_000);
-    assert_eq!(rig.log.segment_usage(rig.world.now())[0].eviction, Some(Eviction::Delete));
+    let usage = rig.log.sample_segment_usage(rig.world.now(), u64::MAX);
+    assert_eq!(usage[0].eviction, Some(Eviction::Delete));
     assert!(rig.log.evict(rig.world.now(), Offset(1), &mut rig.ops) > 0);
     assert_eq!(rig.log.log_start_offset(), Offset(1));
 }

@@ -28,7 +28,7 @@ pub use process::{
 };
 pub use socket::{
     More, accept, can_enlarge_receive_buffers, listen, no_delay_everywhere, receive_append,
-    receive_discard, send_vectored, sendfile, socket_error,
+    receive_discard, send_vectored, sendfile,
 };
 pub(crate) use socket::{
     addresses, flush_corked, limit_socket, pace_if_distant, receive_fill, set_cork, set_low_mark,

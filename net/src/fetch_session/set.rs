@@ -123,21 +123,9 @@ impl<T: Default> FetchSet<T> {
         active.sort_unstable();
     }
 
-    /// Applies an incremental fetch, and passes the state of each forgotten partition to `removed`.
+    /// Applies an incremental fetch, and passes the state of each forgotten partition to `forgotten`.
+    /// The partition is suspended if that returns a state, and is removed otherwise.
     pub fn update(
-        &mut self,
-        body: &FetchRequestView<'_>,
-        topic_key: impl Fn(&str, Uuid) -> TopicKey,
-        mut removed: impl FnMut(T),
-    ) {
-        self.update_suspending(body, topic_key, |state| {
-            removed(state);
-            None
-        });
-    }
-
-    /// Like [`Self::update`], but a forgotten partition is suspended if `forgotten` returns a state.
-    pub fn update_suspending(
         &mut self,
         body: &FetchRequestView<'_>,
         topic_key: impl Fn(&str, Uuid) -> TopicKey,
@@ -404,7 +392,7 @@ mod tests {
         if set.count() == 0 {
             set.fill(&body, |_, id| TopicKey::Id(id));
         } else {
-            set.update(&body, |_, id| TopicKey::Id(id), drop);
+            set.update(&body, |_, id| TopicKey::Id(id), |_| None);
         }
         active_in_order(set)
     }
@@ -468,7 +456,7 @@ mod tests {
             let writer = encode(listed, forgotten);
             let body = FetchRequestView::decode(&mut Reader::new(writer.as_slice()), 13).unwrap();
             // The state counts the suspensions.
-            set.update_suspending(&body, |_, id| TopicKey::Id(id), |count| Some(count + 1));
+            set.update(&body, |_, id| TopicKey::Id(id), |count| Some(count + 1));
             set.activate_all();
             active_in_order(set)
         };

@@ -13,29 +13,16 @@ use super::{Limit, QuotaClient, QuotaKind};
 /// meter. A client that is idle for a window is removed.
 pub const METERS_MAX: usize = 65_536;
 
-/// A client's usage since the last report, for [`Meters`] that do not share their rates.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Usage {
-    /// The kind of quota.
-    pub kind: QuotaKind,
-    /// The key of the client's meter.
-    pub meter: Box<str>,
-    /// The amount used. It is negative if more was refunded than used.
-    pub amount: i64,
-}
-
 #[derive(Debug)]
 struct Meter {
     rate: Arc<SharedRate>,
-    /// The local usage that has not been reported to other shards.
-    unreported: i64,
     /// The usage and throttling to report in metrics.
     spent: UsageTotals,
 }
 
 impl Meter {
     fn new(rate: Arc<SharedRate>) -> Self {
-        Self { rate, unreported: 0, spent: UsageTotals::default() }
+        Self { rate, spent: UsageTotals::default() }
     }
 }
 
@@ -46,22 +33,14 @@ pub struct Meters {
     rules: [Rules; QuotaKind::ALL.len()],
     by_key: [BTreeMap<Box<str>, Meter>; QuotaKind::ALL.len()],
     rates: SharedRates,
-    /// Whether other meters use `rates` too, so that no usage needs to be reported.
-    is_shared: bool,
-    has_unreported_usage: bool,
     /// A buffer for lookup keys, reused to avoid an allocation per lookup.
     key: String,
 }
 
 impl Meters {
-    /// Creates meters with this sampling window and no limits.
-    pub fn new(config: WindowConfig) -> Self {
-        Self { config, ..Self::default() }
-    }
-
-    /// Creates meters that throttle by the usage of all meters that have the same `rates`.
-    pub fn sharing(config: WindowConfig, rates: SharedRates) -> Self {
-        Self { rates, is_shared: true, ..Self::new(config) }
+    /// Creates meters without limits, which throttle by the usage of all that have the same `rates`.
+    pub fn new(config: WindowConfig, rates: SharedRates) -> Self {
+        Self { config, rates, ..Self::default() }
     }
 
     /// Takes the limits of one kind, so that they can be changed and set again.
@@ -103,21 +82,13 @@ impl Meters {
             self.key.push_str(SHARED);
         }
         if !meters.contains_key(self.key.as_str()) {
-            // A shared rate may have usage from another shard.
-            if amount == 0 && !self.is_shared {
-                return 0;
-            }
+            // Even a query needs a meter, because the rate may have usage from another shard.
             meters.insert(self.key.as_str().into(), Meter::new(self.rates.get(kind, &self.key)));
         }
         let Some(meter) = meters.get_mut(self.key.as_str()) else {
             debug_assert!(false, "the meter was just inserted");
             return 0;
         };
-
-        if amount != 0 && !self.is_shared {
-            meter.unreported = meter.unreported.saturating_add(amount);
-            self.has_unreported_usage = true;
-        }
 
         let mut rate = meter.rate.lock();
         if amount != 0 {
@@ -164,51 +135,12 @@ impl Meters {
         Some(limit.units_in(self.config.sample_ms.saturating_mul(samples)))
     }
 
-    /// Returns whether there is usage that other shards have not been sent.
-    pub const fn has_unreported_usage(&self) -> bool {
-        self.has_unreported_usage
-    }
-
-    /// Returns the local usage since the previous call, to send to the other shards.
-    pub fn take_unreported_usage(&mut self) -> Vec<Usage> {
-        self.has_unreported_usage = false;
-        let mut usages = Vec::new();
-        for kind in QuotaKind::ALL {
-            for (key, meter) in &mut self.by_key[kind.index()] {
-                let amount = std::mem::take(&mut meter.unreported);
-                if amount != 0 {
-                    usages.push(Usage { kind, meter: key.clone(), amount });
-                }
-            }
-        }
-        usages
-    }
-
-    /// Adds the usage that another shard reported.
-    pub fn add_remote_usage(&mut self, now_ms: u64, usages: &[Usage]) {
-        for usage in usages {
-            // The sender may not know yet that the limits were removed.
-            if !self.has_limits(usage.kind) {
-                continue;
-            }
-
-            let meters = &mut self.by_key[usage.kind.index()];
-            let has_meter = meters.contains_key(&usage.meter);
-            let key = if has_meter || meters.len() < METERS_MAX { &usage.meter } else { SHARED };
-            let new_meter = || Meter::new(self.rates.get(usage.kind, key));
-            let meter = meters.entry(key.into()).or_insert_with(new_meter);
-            meter.rate.lock().record(&self.config, now_ms, usage.amount);
-        }
-    }
-
     /// Removes the meters of clients that have been idle for a window.
     pub fn sweep(&mut self, now_ms: u64) {
         let config = self.config;
         for meters in &mut self.by_key {
             meters.retain(|_, meter| {
-                meter.unreported != 0
-                    || !meter.spent.is_zero()
-                    || !meter.rate.lock().is_idle(&config, now_ms)
+                !meter.spent.is_zero() || !meter.rate.lock().is_idle(&config, now_ms)
             });
         }
     }

@@ -87,7 +87,7 @@ fn over_time_a_client_gets_its_limit() {
     for (limit_units, request) in
         [(1_000_000_u32, 16_384), (5_000, 100_000), (100_000_000, 1_000_000)]
     {
-        let mut meters = Meters::new(CONFIG);
+        let mut meters = Meters::new(CONFIG, SharedRates::default());
         let mut rules = Rules::default();
         rules.set(Absent, Named("c"), limit(f64::from(limit_units)));
         meters.set_rules(QuotaKind::Produce, rules);
@@ -106,43 +106,12 @@ fn over_time_a_client_gets_its_limit() {
 }
 
 #[test]
-fn usage_on_other_shards_counts_toward_the_limit() {
-    let mut rules = Rules::default();
-    rules.set(Absent, AnyOther, limit(1000.0));
-    let shard = || {
-        let mut meters = Meters::new(CONFIG);
-        meters.set_rules(QuotaKind::Fetch, rules.clone());
-        meters
-    };
-    let mut sender = shard();
-    let mut receiver = shard();
-    let shared = client("u", "c");
-
-    assert_eq!(sender.charge(QuotaKind::Fetch, shared, 0, 10_000), 0);
-    assert_eq!(receiver.charge(QuotaKind::Fetch, shared, 0, 5_000), 0);
-
-    let usages = sender.take_unreported_usage();
-    assert!(
-        !sender.has_unreported_usage() && sender.take_unreported_usage().is_empty(),
-        "usage is reported once"
-    );
-    receiver.add_remote_usage(0, &usages);
-    assert_eq!(receiver.charge(QuotaKind::Fetch, shared, 0, 0), 5_000, "15,000 of 10,000");
-    assert_eq!(
-        receiver.charge(QuotaKind::Fetch, client("u", "other"), 0, 1),
-        0,
-        "it has its own meter"
-    );
-    assert_eq!(receiver.take_unreported_usage().len(), 2, "received usage is not forwarded");
-}
-
-#[test]
 fn meters_that_share_their_rates_throttle_at_once_and_count_their_own_usage() {
     let rates = SharedRates::default();
     let [mut first, mut second] = [(); 2].map(|()| {
         let mut rules = Rules::default();
         rules.set(Absent, AnyOther, limit(1000.0));
-        let mut meters = Meters::sharing(CONFIG, rates.clone());
+        let mut meters = Meters::new(CONFIG, rates.clone());
         meters.set_rules(QuotaKind::Fetch, rules);
         meters
     });
@@ -162,7 +131,7 @@ fn meters_that_share_their_rates_throttle_at_once_and_count_their_own_usage() {
 fn clients_of_a_user_share_its_limit() {
     let mut rules = Rules::default();
     rules.set(Named("u"), Absent, limit(1000.0));
-    let mut meters = Meters::new(CONFIG);
+    let mut meters = Meters::new(CONFIG, SharedRates::default());
     meters.set_rules(QuotaKind::Produce, rules);
 
     // A first use is averaged over ten seconds, so 10,000 bytes just reach the limit.
@@ -181,7 +150,7 @@ fn clients_of_a_user_share_its_limit() {
 fn clients_beyond_the_meter_limit_share_one_meter() {
     let mut rules = Rules::default();
     rules.set(Absent, AnyOther, limit(1000.0));
-    let mut meters = Meters::new(CONFIG);
+    let mut meters = Meters::new(CONFIG, SharedRates::default());
     meters.set_rules(QuotaKind::Produce, rules);
 
     for index in 0..METERS_MAX {
@@ -193,7 +162,6 @@ fn clients_beyond_the_meter_limit_share_one_meter() {
     assert!(meters.charge(QuotaKind::Produce, client("u", "later"), 0, 10_000) > 0);
     assert_eq!(meters.len(), METERS_MAX + 1);
 
-    meters.take_unreported_usage();
     meters.sweep(20_000);
     assert_eq!(meters.len(), METERS_MAX + 1, "the usage has not been collected yet");
     assert_eq!(meters.take_totals().len(), METERS_MAX, "the shared meter has no entity");
@@ -206,7 +174,7 @@ fn metrics_report_local_usage_and_throttle_times() {
     let mut rules = Rules::default();
     rules.set(Named("u"), Absent, limit(1000.0));
     rules.set(Absent, AnyOther, limit(1000.0));
-    let mut meters = Meters::new(CONFIG);
+    let mut meters = Meters::new(CONFIG, SharedRates::default());
     meters.set_rules(QuotaKind::Fetch, rules);
 
     let kind = QuotaKind::Fetch;
@@ -216,7 +184,6 @@ fn metrics_report_local_usage_and_throttle_times() {
     // The reply is over the limit, so it is not sent and its usage is refunded.
     meters.charge(kind, client("v", "b"), 0, 700);
     meters.charge(kind, client("v", "b"), 0, -700);
-    meters.add_remote_usage(0, &[Usage { kind, meter: "\nelsewhere".into(), amount: 9 }]);
 
     let holder = QuotaEntity { kind, user: "u".into(), client: Box::default() };
     // The first ten seconds allow 10,000 bytes, and the other 1,500 take 1,500 ms.

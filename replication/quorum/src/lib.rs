@@ -264,8 +264,7 @@ impl Quorum {
         self.settle(now);
     }
 
-    /// Begins a graceful shutdown, in which a leader resigns first. The process may exit once
-    /// [`Self::may_stop`] returns `true`.
+    /// Begins a graceful shutdown, in which a leader resigns first.
     pub fn stop(&mut self, now: Mono) {
         self.is_stopping = true;
         match self.role.name() {
@@ -274,21 +273,6 @@ impl Quorum {
             RoleName::Unattached | RoleName::Resigned | RoleName::Follower => {}
         }
         self.settle(now);
-    }
-
-    /// Whether the node has nothing left to send, so that the process may exit.
-    pub fn may_stop(&self) -> bool {
-        let is_quiet = match &self.role {
-            Role::Leader(_) => false,
-            Role::Resigned { resignation, .. } => {
-                self.other_voters().all(|voter| resignation.acknowledged.contains(&voter.id))
-            }
-            Role::Unattached { .. }
-            | Role::Prospective { .. }
-            | Role::Candidate { .. }
-            | Role::Follower(_) => true,
-        };
-        is_quiet && self.outbox.is_clear()
     }
 
     /// Returns the node's current role.

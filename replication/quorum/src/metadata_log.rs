@@ -255,7 +255,7 @@ impl MetadataLog {
         raised
     }
 
-    /// Begins a graceful shutdown; see [`Quorum::may_stop`].
+    /// Begins a graceful shutdown, in which a leader resigns first.
     pub fn stop<M>(&mut self, now: Now, ops: &mut Vec<Op<M>>) {
         self.quorum.stop(now.mono);
         self.execute_actions(now, ops);

@@ -216,8 +216,7 @@ impl Heartbeats {
         }
     }
 
-    /// Expires the session of a process that is known to have exited: the previous incarnation of
-    /// the controller's own node.
+    /// Expires a broker's session at once. Tests use this to fence one broker while the others stay.
     pub fn expire_session(&mut self, broker: BrokerId) {
         if let Some(session) = self.sessions.get_mut(&broker) {
             session.expires_ms = 0;

@@ -9,13 +9,12 @@
 //! The replicas being removed stay until the new replicas are in sync. Source: KIP-455, KIP-860.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use super::cluster_state::ClusterState;
 use super::partition_plan::{BrokerTransition, Election, PartitionPlan};
 use super::partitions::check_replicas;
 use super::{Decision, RECORDS_PER_REQUEST_MAX, Refusal, RefusalKind};
-use crate::image::{Image, Partition, Topic};
+use crate::image::{Partition, Topic};
 use crate::record::{PartitionChangeRecord, Record};
 use crate::types::BrokerId;
 
@@ -151,50 +150,4 @@ fn cancel(
         return Err(Refusal::new(RefusalKind::InvalidReplicaAssignment, message));
     }
     Ok(record)
-}
-
-/// A partition reassignment in progress.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OngoingReassignment {
-    /// The topic's name.
-    pub topic: Arc<str>,
-    /// The partition's index.
-    pub partition: i32,
-    /// All replicas, including those being added and removed.
-    pub replicas: Vec<BrokerId>,
-    /// The replicas being added.
-    pub adding: Vec<BrokerId>,
-    /// The replicas being removed.
-    pub removing: Vec<BrokerId>,
-}
-
-/// Lists the reassignments in progress, grouped by topic.
-///
-/// `partitions` selects topics and partitions. `None` selects all.
-pub fn list_reassignments(
-    image: &Image,
-    partitions: Option<&[(String, Vec<i32>)]>,
-) -> Vec<OngoingReassignment> {
-    let ongoing = |topic: &Topic, partition: &Partition| {
-        partition.is_reassigning().then(|| OngoingReassignment {
-            topic: Arc::clone(&topic.name),
-            partition: partition.index,
-            replicas: partition.replicas.clone(),
-            adding: partition.adding_replicas.clone(),
-            removing: partition.removing_replicas.clone(),
-        })
-    };
-
-    let Some(partitions) = partitions else {
-        let all = image
-            .topics()
-            .flat_map(|topic| topic.partitions().map(move |partition| (topic, partition)));
-        return all.filter_map(|(topic, partition)| ongoing(topic, partition)).collect();
-    };
-
-    let named = partitions.iter().filter_map(|(name, indexes)| Some((image.topic(name)?, indexes)));
-    named
-        .flat_map(|(topic, indexes)| indexes.iter().map(move |index| (topic, *index)))
-        .filter_map(|(topic, index)| ongoing(topic, topic.partition(index)?))
-        .collect()
 }

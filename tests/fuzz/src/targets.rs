@@ -143,14 +143,13 @@ pub(crate) fn records(data: &[u8]) {
     }
 }
 
-/// Fuzzes the key and value of transaction, snapshot and quorum control records.
+/// Fuzzes the key of transaction, snapshot and quorum control records.
 pub(crate) fn control_record(data: &[u8]) {
     const KEY_BYTES: usize = 4;
 
-    let (key, value) = data.split_at(data.len().min(KEY_BYTES));
+    let key = &data[..data.len().min(KEY_BYTES)];
     let _ = millrace_engine::ControlType::of_key(Some(key));
     let _ = millrace_replication::control::control_type(key);
-    let _ = millrace_replication::control::read_snapshot_header(value);
 }
 
 /// Fuzzes a metadata record's value, and checks that re-encoding is stable.

@@ -74,7 +74,7 @@ impl Quotas {
             view.quota_window(setting!("quota.window.num"), setting!("quota.window.size.seconds"));
         Self {
             config,
-            meters: Meters::sharing(config, setup.shared.limits.client_rates.clone()),
+            meters: Meters::new(config, setup.shared.limits.client_rates.clone()),
             is_active: false,
             timer: None,
             turn_requests: Vec::new(),

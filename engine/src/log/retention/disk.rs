@@ -159,13 +159,8 @@ impl Log {
         self.segments.iter().take(self.obsolete_count()).map(|segment| segment.bytes).sum()
     }
 
-    /// Lists the local segments that have readable records, oldest first.
-    pub fn segment_usage(&self, now: Now) -> Vec<SegmentUsage> {
-        self.usages(now).collect()
-    }
-
-    /// Like [`Self::segment_usage`], but exact only for the oldest segments that can free `bytes`.
-    /// The others are combined into a few groups of equal size, which must stay.
+    /// Lists the local segments that have readable records, oldest first. Only those that can free
+    /// `bytes` are exact. The others are combined into a few groups of equal size, which must stay.
     pub fn sample_segment_usage(&self, now: Now, bytes: u64) -> Vec<SegmentUsage> {
         let mut sample = Vec::new();
         let mut listed_bytes = 0;

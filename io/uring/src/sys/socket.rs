@@ -75,11 +75,6 @@ pub(crate) fn addresses(fd: BorrowedFd<'_>) -> io::Result<(SocketAddr, SocketAdd
     Ok((peer, local))
 }
 
-/// Returns and clears the pending error of a socket.
-pub fn socket_error(fd: BorrowedFd<'_>) -> io::Result<Option<io::Error>> {
-    SockRef::from(&fd).take_error()
-}
-
 /// Receives up to `length` bytes into the spare capacity of `buffer`. It fails with EAGAIN instead
 /// of blocking, and 0 means the end of the stream.
 pub fn receive_append(

@@ -41,9 +41,6 @@ fn removed_replicas_stay_until_added_ones_are_in_sync() {
     assert_eq!(reassign(&mut cluster, to(&[3, 4])), 0);
     assert_eq!(replica_sets(&cluster), (vec![3, 4, 1, 2], vec![3, 4], vec![1, 2]));
     assert_eq!(cluster.leader_isr_elr("t"), "1 | 1 2 | ");
-    let listed = list_reassignments(cluster.state.image(), None);
-    assert_eq!(listed.len(), 1);
-    assert_eq!((&listed[0].adding, &listed[0].removing), (&ids(&[3, 4]), &ids(&[1, 2])));
 
     cluster.set_isr("t", &[1, 2, 3]);
     assert_eq!(replica_sets(&cluster).1, [3, 4], "4 is missing");
@@ -55,7 +52,6 @@ fn removed_replicas_stay_until_added_ones_are_in_sync() {
     assert_eq!(replica_sets(&cluster), (vec![3, 4], vec![], vec![]));
     assert_eq!(cluster.leader_isr_elr("t"), "3 | 3 4 | ");
     assert_eq!(cluster.partition("t", 0).leader_epoch, epoch + 1);
-    assert!(list_reassignments(cluster.state.image(), None).is_empty());
 }
 
 #[test]

@@ -160,7 +160,7 @@ impl Handler<'_> {
         subscription.unused_at = None;
 
         let image = Arc::clone(&self.cx.image);
-        subscription.parts.update_suspending(body, topic_key(&image, by_id), |part| {
+        subscription.parts.update(body, topic_key(&image, by_id), |part| {
             let waiter = part.waiter;
             let suspended = part.suspend();
             if suspended.is_none() {

@@ -107,9 +107,6 @@ impl Health {
         match response.status().as_u16() {
             200 => Ok(message),
             503 => Err(CliError::refused(message)),
-            401 | 403 | 404 if self.check == FAILOVER => Err(CliError::refused(
-                "this node runs an older version without the failover check; use `millrace health insync`",
-            )),
             status => Err(CliError::refused(format!("{url}: unexpected HTTP status {status}"))),
         }
     }

@@ -140,8 +140,8 @@ pub struct GroupSync {
     pub copied: u64,
     /// Some of the groups that were left alone, because they are in use in this cluster.
     pub skipped: Vec<String>,
-    /// What the round has not copied or could not see. Earlier versions do not check that.
-    pub warnings: Option<BTreeSet<String>>,
+    /// What the round has not copied or could not see.
+    pub warnings: BTreeSet<String>,
     /// Why the round is incomplete.
     pub error: Option<String>,
 }
@@ -164,8 +164,7 @@ pub struct Ends {
     pub offsets: BTreeMap<String, BTreeMap<i32, i64>>,
     /// Identifies the period in which a draining mirror has had all records.
     pub drained_since: Option<u64>,
-    /// Each partition whose leader has reported. Earlier versions do not send this.
-    #[serde(default)]
+    /// Each partition whose leader has reported.
     pub copied: BTreeMap<String, BTreeMap<i32, Copied>>,
 }
 
@@ -198,12 +197,7 @@ impl Ends {
     /// Returns how much of a partition the mirror is known to have.
     pub fn copied(&self, topic: &str, index: i32) -> Copied {
         let reported = self.copied.get(topic).and_then(|partitions| partitions.get(&index));
-        match (reported, self.offset(topic, index)) {
-            (Some(copied), _) => *copied,
-            // An older controller sends only high watermarks.
-            (None, Some(end)) => Copied { end, health: Health::Working },
-            (None, None) => Copied { end: 0, health: Health::Stalled },
-        }
+        reported.copied().unwrap_or(Copied { end: 0, health: Health::Stalled })
     }
 }
 

@@ -131,7 +131,6 @@ impl Round {
             partitions: own.collect(),
             drained_since: ends.drained_since,
             error: is_incomplete.then(|| "a group coordinator of the source is down".to_owned()),
-            warnings: Some(BTreeSet::new()),
             ..GroupSync::default()
         };
 
@@ -176,7 +175,7 @@ impl Round {
             history.last_result.clone_from(&self.result);
         }
 
-        self.result.warnings.get_or_insert_default().extend(history.gate.warnings());
+        self.result.warnings.extend(history.gate.warnings());
         self.result
     }
 
@@ -234,7 +233,7 @@ impl Round {
     }
 
     fn warn(&mut self, warning: &str) {
-        self.result.warnings.get_or_insert_default().insert(warning.to_owned());
+        self.result.warnings.insert(warning.to_owned());
     }
 
     /// Warns about hidden topics. Fails the round that a promotion waits for if the source's

@@ -240,8 +240,7 @@ impl Reports {
     fn is_compared(&self, image: &Image) -> bool {
         let is_checked = |partition: &Partition| {
             let round = self.groups.get(&partition.leader);
-            // Earlier versions do not look for hidden groups, and send no set of warnings.
-            round.is_some_and(|round| round.warnings.is_some() && round.error.is_none())
+            round.is_some_and(|round| round.error.is_none())
         };
         self.discovery.is_some()
             && image.topic(OFFSETS_TOPIC).is_some_and(|topic| topic.partitions().all(is_checked))
@@ -282,7 +281,7 @@ impl Reports {
         };
 
         let topic_warnings = self.discovery.iter().flat_map(|discovery| &discovery.warnings);
-        let group_warnings = self.groups.values().flat_map(|round| round.warnings.iter().flatten());
+        let group_warnings = self.groups.values().flat_map(|round| &round.warnings);
         Status {
             warnings: topic_warnings.chain(group_warnings).cloned().collect(),
             is_compared: self.is_compared(image),

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Error, Result};
-use millrace_client::Properties;
-pub use millrace_client::{Security, Stream};
+use millrace_client::{Properties, Security};
 
 /// Reads the settings from a properties file. Other properties in it are ignored.
 pub fn read_security(path: &Path) -> Result<Security> {

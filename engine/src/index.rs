@@ -20,8 +20,6 @@ pub(crate) mod search;
 
 use millrace_io::FileRef;
 
-pub use crate::log::index_loading as loading;
-
 /// The size in bytes of an offset index entry.
 pub const OFFSET_ENTRY_BYTES: usize = 8;
 /// The size in bytes of a time index entry.

@@ -36,7 +36,6 @@ use millrace_wire::PartitionId;
 
 use crate::Offset;
 use crate::in_flight::Outcome;
-pub use crate::log::holding::HeldBatches;
 use crate::wal::format::{
     ENTRY_HEADER_BYTES, FileHeader, GROUP_HEADER_BYTES, Group, HEADER_PAGE_BYTES, SegmentPosition,
     bytes_of,

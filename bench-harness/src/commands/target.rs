@@ -12,13 +12,13 @@ use millrace_bench::hosts::Generators;
 use millrace_bench::run::Target;
 use millrace_bench::run::injection::ManagedServer;
 use millrace_bench::run::protocol::{Protocol, without_login};
-use millrace_bench::security::{Security, read_security};
+use millrace_bench::security::read_security;
 use millrace_bench::server::{Placement, Server, Spec};
 use millrace_bench::suites::Trio;
 use millrace_bench::targets::node::NO_REBALANCE_DELAY;
 use millrace_bench::targets::settings::{self, owned_by};
 use millrace_bench::targets::{self, Foreign};
-use millrace_client::{Properties, profile};
+use millrace_client::{Properties, Security, profile};
 use millrace_load::plan::Plan;
 use tempfile::TempDir;
 

@@ -4,13 +4,14 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use millrace_client::error_name;
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, Header, OpenBatch};
 use millrace_load::rng::Rng;
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_uring::sys;
 
 use crate::run::Target;
-use crate::run::broker::{Broker, name_of};
+use crate::run::broker::Broker;
 
 /// The records to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +116,7 @@ fn produce(broker: &mut Broker, topic: &str, acks: i16, records: bytes::Bytes) -
     let response = broker.call(&request, 12)?;
     let response = response.responses.first().and_then(|topic| topic.partition_responses.first());
     let code = response.context("the response does not include the partition")?.error_code;
-    ensure!(code == 0, "produce failed: {}", name_of(code));
+    ensure!(code == 0, "produce failed: {}", error_name(code));
     Ok(())
 }
 

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use millrace_client::{Client, Connection, Security, Stragglers, Stream, race};
-pub use millrace_client::{Versions, error_name as name_of};
+use millrace_client::{
+    Client, Connection, Security, Stragglers, Stream, Versions, error_name, race,
+};
 use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
@@ -261,7 +262,7 @@ impl Broker {
         }
 
         let Some(code) = codes.into_iter().find(|code| *code != 0) else { return Ok(()) };
-        bail!("cannot delete topic {}: {}", names[0], name_of(code))
+        bail!("cannot delete topic {}: {}", names[0], error_name(code))
     }
 
     /// Returns the log end offsets (`timestamp` -1) or log start offsets (-2) of partitions that
@@ -302,7 +303,7 @@ impl Broker {
                 started.elapsed() < TIMEOUT,
                 "cannot list the offsets of {topic}-{}: {}",
                 failed.partition_index,
-                name_of(failed.error_code)
+                error_name(failed.error_code)
             );
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -332,10 +333,10 @@ impl Broker {
         };
 
         let response = self.call(&request, 12)?;
-        ensure!(response.error_code == 0, "fetch failed: {}", name_of(response.error_code));
+        ensure!(response.error_code == 0, "fetch failed: {}", error_name(response.error_code));
         let part = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
         let part = part.context("the response does not include the partition")?;
-        ensure!(part.error_code == 0, "fetch failed: {}", name_of(part.error_code));
+        ensure!(part.error_code == 0, "fetch failed: {}", error_name(part.error_code));
         Ok(part.records.unwrap_or_default())
     }
 
@@ -349,7 +350,7 @@ fn check_created(topic: &str, code: i16, message: Option<&str>) -> Result<()> {
     ensure!(
         code == 0,
         "cannot create topic {topic}: {} {}",
-        name_of(code),
+        error_name(code),
         message.unwrap_or_default()
     );
     Ok(())

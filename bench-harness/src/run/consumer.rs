@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
 use anyhow::{Result, anyhow, bail};
+use millrace_client::error_name;
 use millrace_engine::BatchIter;
 use millrace_load::plan::schedule::nanos;
 use millrace_net::ErrorCode;
@@ -20,7 +21,7 @@ use millrace_net::messages::fetch::{
 };
 use millrace_uring::sys::{self, Poller};
 
-use super::broker::{CLIENT_ID, name_of};
+use super::broker::CLIENT_ID;
 use super::group::state::{Assignment, Group};
 use super::leaders::Map;
 use super::link::{Dialer, Link};
@@ -392,7 +393,7 @@ impl Worker {
             return Ok(());
         }
         if response.error_code != 0 {
-            bail!("fetch failed: {}", name_of(response.error_code));
+            bail!("fetch failed: {}", error_name(response.error_code));
         }
 
         // ID 0 means that there is no session. The epoch wraps around to 1, because 0 starts a new
@@ -431,7 +432,7 @@ impl Worker {
     /// Reports a partition's error. The partition is fetched again a little later.
     fn on_partition_error(&mut self, index: usize, data: &PartitionData, now: u64) {
         self.shared.leaders.on_error(data.error_code);
-        let reason = format!("fetch failed: {}", name_of(data.error_code));
+        let reason = format!("fetch failed: {}", error_name(data.error_code));
         *self.recorder.bucket.errors.entry(reason).or_default() += 1;
 
         let partition = self.partition_of(index, data);

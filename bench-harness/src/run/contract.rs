@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use millrace_client::error_name;
 use millrace_net::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
 };
@@ -17,7 +18,7 @@ use millrace_net::messages::incremental_alter_configs::{
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use serde::{Deserialize, Serialize};
 
-use super::broker::{Broker, PARTITIONS_MAX, name_of};
+use super::broker::{Broker, PARTITIONS_MAX};
 
 /// The setting that selects Millrace's contract.
 pub(crate) const DURABILITY: &str = "millrace.durability";
@@ -109,7 +110,11 @@ fn describe(broker: &mut Broker, name: &str) -> Result<Vec<DescribeConfigsResour
 
     let response = broker.call(&request, i16::MAX)?;
     let result = response.results.into_iter().next().context("the response has no result")?;
-    ensure!(result.error_code == 0, "cannot describe topic {name}: {}", name_of(result.error_code));
+    ensure!(
+        result.error_code == 0,
+        "cannot describe topic {name}: {}",
+        error_name(result.error_code)
+    );
     Ok(result.configs)
 }
 
@@ -133,7 +138,7 @@ fn set_page_cache(broker: &mut Broker, names: &[String]) -> Result<()> {
             ensure!(
                 result.error_code == 0,
                 "cannot set the contract: {}",
-                name_of(result.error_code)
+                error_name(result.error_code)
             );
         }
     }

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use millrace_client::Security;
 use millrace_net::ErrorCode;
 
 use super::broker::{Broker, Topic};
 use super::topics::Topics;
-use crate::security::Security;
 
 /// The current leaders and the thread that refreshes them.
 #[derive(Debug)]

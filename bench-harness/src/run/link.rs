@@ -10,11 +10,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use millrace_client::{Security, Stream, Versions};
 use millrace_uring::sys::{self, More, Poller};
 
-use super::broker::{Broker, Versions};
+use super::broker::Broker;
 use super::shared::Shared;
-use crate::security::{Security, Stream};
 
 /// A connection with its send queue and receive buffer.
 #[derive(Debug)]

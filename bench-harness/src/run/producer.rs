@@ -16,6 +16,7 @@ use std::sync::mpsc::Sender;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
+use millrace_client::error_name;
 use millrace_engine::{Codec, ProducerStamp};
 use millrace_load::plan::content::{Content, NextLine, Sizes};
 use millrace_load::plan::keys::key_text;
@@ -29,7 +30,6 @@ use millrace_net::messages::produce::{ProduceRequest, ProduceResponse};
 use millrace_uring::sys::{self, Poller};
 
 use super::batch::{OpenBatch, ProduceParams, produce_pieces};
-use super::broker::name_of;
 use super::leaders::Map;
 use super::ledger::ProducerLedger;
 use super::link::{Dialer, Link};
@@ -675,7 +675,7 @@ impl Worker {
                     // There is no retry: a former leader may have replicated the batch, which would
                     // then count as a duplicate.
                     self.shared.leaders.on_error(code);
-                    self.fail_batch(&batch, &name_of(code));
+                    self.fail_batch(&batch, &error_name(code));
                 }
                 None => self.fail_batch(&batch, "the response does not include the partition"),
             }

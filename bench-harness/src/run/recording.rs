@@ -6,12 +6,12 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
+use millrace_client::Security;
 use millrace_engine::{BatchIter, OpenBatch};
 use millrace_load::plan::trace::{Entry, Trace};
 
 use super::broker::Broker;
 use super::leaders::LATEST;
-use crate::security::Security;
 
 /// The limit on the decompressed size of a batch.
 const BODY_BYTES_MAX: usize = 256 << 20;

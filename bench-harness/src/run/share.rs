@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
 use anyhow::{Context as _, Result, anyhow};
+use millrace_client::error_name;
 use millrace_client::share::{Acknowledgement, ShareOutcome, ShareSession};
 use millrace_engine::BatchIter;
 use millrace_net::header::{read_response, request_frame};
@@ -17,7 +18,7 @@ use millrace_net::messages::share_fetch::ShareFetchRequest;
 use millrace_uring::sys::{self, Poller};
 use millrace_wire::PartitionId;
 
-use super::broker::{CLIENT_ID, name_of};
+use super::broker::CLIENT_ID;
 use super::consumer::verify::{Fetched, verify_batch};
 use super::group::state::Group;
 use super::link::Link;
@@ -160,7 +161,7 @@ impl Worker {
             }
 
             for error in outcome.errors {
-                let reason = format!("share fetch failed: {}", name_of(error.code()));
+                let reason = format!("share fetch failed: {}", error_name(error.code()));
                 *self.recorder.bucket.errors.entry(reason).or_default() += 1;
             }
             self.idle.push(index);

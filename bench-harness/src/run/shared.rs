@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::JoinHandle;
 
 use anyhow::Result;
+use millrace_client::Security;
 use millrace_engine::Codec;
 use millrace_load::plan::Plan;
 use millrace_load::plan::content::Pool;
@@ -13,7 +14,6 @@ use millrace_load::plan::trace::Trace;
 use super::group::state::Group;
 use super::leaders::Leaders;
 use super::topics::Topics;
-use crate::security::Security;
 
 /// The time that the threads get to start before the first record is due.
 pub(super) const HEAD_START_NS: u64 = 20_000_000;

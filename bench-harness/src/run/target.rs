@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millrace_client::Security;
 use millrace_load::plan::fault::Fault;
 use millrace_load::plan::{Pace, Plan};
 
@@ -10,7 +11,6 @@ use super::injection::ManagedServer;
 use super::protocol::Protocol;
 use super::watch::Watch;
 use crate::machine::remote::Generators;
-use crate::security::Security;
 
 /// A broker and its connection settings.
 #[derive(Clone, Debug, Default)]

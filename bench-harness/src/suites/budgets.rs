@@ -16,6 +16,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use indicatif::ProgressBar;
+use millrace_client::Security;
 use millrace_io::{Now, WallMs};
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,6 @@ use super::returning::with_tls;
 use super::trio::wait_for;
 use crate::figures::Figures;
 use crate::run::broker::Broker;
-use crate::security::Security;
 use crate::server::{Placement, Spec, value_name};
 
 /// A kind of traffic that has a budget. Records have 200 bytes.

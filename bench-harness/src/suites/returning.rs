@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
+use millrace_client::Security;
 use millrace_load::generator::{BatchShape, build_batch};
 use millrace_load::meter;
 use millrace_load::process::free_port;
@@ -26,7 +27,7 @@ use super::latency::micros;
 use crate::figures::Figures;
 use crate::run::broker::Broker;
 use crate::run::recorder::histogram;
-use crate::security::{Security, security_of};
+use crate::security::security_of;
 use crate::server::{Placement, Server, Spec};
 
 /// The parameters of the reconnect benchmark.

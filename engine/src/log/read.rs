@@ -33,9 +33,6 @@ use crate::log::read::range::SegmentView;
 use crate::log::read::request::{ReadError, ReadOutcome, ReadRequest};
 use crate::log::{Log, Phase};
 
-pub use crate::log::read::request::TimestampOutcome;
-pub use crate::log::read::request::TimestampedOffset;
-
 impl Log {
     /// Finds the file range of the batches that start at an offset.
     ///

@@ -76,7 +76,6 @@ use crate::segment::{
 };
 use crate::{LeaderEpoch, Offset, producer_snapshot};
 
-pub use crate::log::recovery::report::DirectoryChange;
 pub use report::{RecoveryReport, TailTruncated};
 pub use scan::{SCAN_BYTES, TruncationReason};
 pub use search::{Hit, find_batch};

@@ -29,8 +29,6 @@ use crate::log::roll::tip::Tip;
 use crate::log::{Log, MoveState};
 use crate::segment::{LazyFile, Segment};
 
-pub use crate::log::append::pacing::INDEX_FLUSH_BYTES;
-
 /// The minimum preallocation in bytes. Between the limits it is a sixteenth of the segment's size.
 /// Up to one and a half windows are unused, and they count as used disk space.
 pub const RESERVE_BYTES_MIN: u64 = 1 << 20;

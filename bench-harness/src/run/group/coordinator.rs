@@ -3,11 +3,12 @@
 use std::fmt;
 
 use anyhow::Result;
+use millrace_client::error_name;
 use millrace_net::messages::delete_groups::DeleteGroupsRequest;
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
 use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 
-use crate::run::broker::{Broker, name_of};
+use crate::run::broker::Broker;
 use crate::run::shared::Shared;
 
 /// An error code in a coordinator's response.
@@ -16,7 +17,7 @@ pub(in crate::run) struct Rejected(pub(in crate::run) i16);
 
 impl fmt::Display for Rejected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&name_of(self.0))
+        f.write_str(&error_name(self.0))
     }
 }
 

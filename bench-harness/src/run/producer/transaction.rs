@@ -11,6 +11,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use millrace_client::error_name;
 use millrace_engine::{ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
 use millrace_net::header::{read_response, request_frame};
@@ -21,7 +22,7 @@ use millrace_net::messages::produce::ProduceRequest;
 use millrace_uring::sys::Poller;
 
 use super::lane::SentBatch;
-use crate::run::broker::{Broker, CLIENT_ID, name_of};
+use crate::run::broker::{Broker, CLIENT_ID};
 use crate::run::link::Link;
 use crate::run::shared::Shared;
 
@@ -127,7 +128,7 @@ impl Transaction {
                 ensure!(
                     started.elapsed() < TIMEOUT,
                     "cannot get a producer ID: {}",
-                    name_of(response.error_code)
+                    error_name(response.error_code)
                 );
             }
 
@@ -247,7 +248,9 @@ impl Transaction {
                 self.send_end_txn(poller, token)?;
                 return Ok(None);
             }
-            Some(_) | None => bail!("cannot end a transaction: {}", name_of(response.error_code)),
+            Some(_) | None => {
+                bail!("cannot end a transaction: {}", error_name(response.error_code))
+            }
         }
 
         // With KIP-890, ending a transaction bumps the epoch, which restarts the sequences.

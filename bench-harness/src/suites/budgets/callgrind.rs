@@ -6,13 +6,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use millrace_client::Security;
 use millrace_host::Process;
 use millrace_io::Now;
 use millrace_load::process::free_port;
 use tempfile::TempDir;
 
 use crate::run::broker::Broker;
-use crate::security::Security;
 use crate::server::{Placement, Server, Spec};
 use crate::suites::trio::wait_for;
 

@@ -1,7 +1,7 @@
 //! The requests whose cost is counted. Every response is checked, so an error cannot pass as cheap.
 
 use anyhow::{Context as _, Result, ensure};
-use millrace_client::Connection;
+use millrace_client::{Connection, Security};
 use millrace_engine::{BatchBuilder, BatchSpec, ProducerId, ProducerStamp};
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -13,7 +13,6 @@ use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, Topi
 
 use super::callgrind::{Profiled, await_idle};
 use crate::run::broker::CLIENT_ID;
-use crate::security::Security;
 
 /// The version of Produce and Fetch. It is the last one that has topic names.
 const VERSION: i16 = 12;

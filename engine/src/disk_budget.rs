@@ -122,7 +122,6 @@ impl DiskUsage {
 
 /// What the logs on a disk occupy.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct LogTotals {
     /// The number of logs that have records.
     pub count: u64,

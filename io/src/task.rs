@@ -64,7 +64,6 @@ enum Submitted {
 
 /// Selects the threads that run an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Priority {
     /// A client waits for the operation.
     Foreground,

@@ -92,7 +92,6 @@ impl Maximum {
 
 /// The results of the searches on several targets.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Searched {
     /// One result for each target. That of a target that has failed counts as interrupted.
     pub maxima: Vec<Maximum>,

@@ -80,12 +80,10 @@ impl Header {
 /// Stored bytes do not decode to those that were compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a compressed block is corrupt")]
-#[non_exhaustive]
 pub struct Corrupt;
 
 /// Why bytes cannot become a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum EncodeError {
     /// The input ends within its first batch, which has this length.
     #[error("a batch of {0} bytes is incomplete")]

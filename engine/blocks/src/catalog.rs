@@ -11,7 +11,6 @@ use crate::CompressedName;
 
 /// The size of compressed segments before and after their compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sizes {
     /// The length of the original files.
     pub original: u64,

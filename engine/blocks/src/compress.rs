@@ -24,7 +24,6 @@ pub const INCOMPRESSIBLE_FILE: &str = "incompressible-offsets";
 
 /// A temporary file that is durable, and has been read back to the bytes of its segment.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Compressed {
     /// The name that the file will get.
     pub name: CompressedName,
@@ -34,7 +33,6 @@ pub struct Compressed {
 
 /// Why a segment stays as it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum CompressError {
     /// The segments up to this offset do not shrink enough, or have unsupported batches.
     #[error("it does not compress")]

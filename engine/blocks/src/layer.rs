@@ -24,7 +24,6 @@ use outcomes::Outcome;
 
 /// Something that has happened to a segment of the partition in `dir`.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Event {
     /// [`SegmentFiles::replace`] has ended.
     Replaced(Result<(), IoError>),

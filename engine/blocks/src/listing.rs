@@ -8,7 +8,6 @@ use crate::name::RESTORING_SUFFIX;
 
 /// What [`translate`] has taken out of a listing.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Hidden {
     /// The compressed segments, with the lengths of their files.
     pub compressed: Vec<(CompressedName, u64)>,

@@ -16,7 +16,6 @@ const DIRECTORY_COMMENT: &str = "# Compressed segments are also in ";
 
 /// Why a log directory cannot be marked.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MarkError {
     /// The file cannot be read or replaced.
     #[error("{META_PROPERTIES_FILE}: {0}")]

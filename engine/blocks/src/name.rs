@@ -15,7 +15,6 @@ pub const RESTORING_SUFFIX: &str = ".restored.cleaned.tmp";
 /// The name of a compressed segment. It has all that a listing shows about the original file, so
 /// that startup opens no file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CompressedName {
     /// The segment's base offset.
     pub base: Offset,

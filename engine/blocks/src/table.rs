@@ -15,7 +15,6 @@ use crate::block::{BLOCK_BYTES, Header};
 
 /// A block with its positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Entry {
     /// The block's header.
     pub header: Header,

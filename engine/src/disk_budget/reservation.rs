@@ -16,7 +16,6 @@ use super::{DiskBudget, DiskUsage, SpaceLevel, State};
 
 /// What a background job does with the bytes that it writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SpaceUse {
     /// They stay on the disk.
     Growth,
@@ -27,7 +26,6 @@ pub enum SpaceUse {
 /// Why a background job must wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it needs {needed_bytes} bytes, and {available_bytes} are available")]
-#[non_exhaustive]
 pub struct Shortfall {
     /// The space that the job has requested.
     pub needed_bytes: u64,

@@ -10,7 +10,6 @@ use crate::segment::age::elapsed_ms;
 
 /// The size and the age of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SegmentAge {
     /// The length of its file.
     pub bytes: u64,

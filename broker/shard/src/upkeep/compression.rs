@@ -404,7 +404,6 @@ impl UpkeepMut<'_> {
                     partition.log.fail(format!("changing a compressed segment failed: {error}"));
                 }
             }
-            _ => {}
         }
     }
 

@@ -8,7 +8,6 @@ use socket2::SockRef;
 
 /// The statistics of one connection, from `struct tcp_info` in linux/tcp.h.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TcpConnection {
     /// The address of the other end.
     pub peer: SocketAddr,

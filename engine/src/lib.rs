@@ -65,7 +65,7 @@ pub use log::retention::LogStartError;
 pub use log::retention::disk::{Eviction, SegmentUsage};
 pub use log::tiered::{Backlog, UploadSource};
 pub use log::txn_index::AbortedTxn;
-pub use log::{Log, append, read, recovery, relocation, retention, roll, txn_index};
+pub use log::{Log, recovery, relocation, txn_index};
 pub use open_batch::{LogRecord, OpenBatch, OpenError};
 pub use partition_metadata::MetaProperties;
 pub use producer_snapshot::SnapshotError;

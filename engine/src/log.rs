@@ -34,7 +34,7 @@
 //! 5. `turn`, which dispatches completions and timers to the components.
 
 mod activity;
-pub mod append;
+pub(crate) mod append;
 mod checkpoint;
 mod close;
 mod compaction;
@@ -44,16 +44,16 @@ pub(crate) mod extents;
 pub(crate) mod holding;
 pub(crate) mod idle;
 mod index_flushing;
-pub mod index_loading;
+pub(crate) mod index_loading;
 mod index_lookup;
 mod offsets;
 mod quarantine;
-pub mod read;
+pub(crate) mod read;
 pub mod recovery;
 pub mod relocation;
 mod replica;
-pub mod retention;
-pub mod roll;
+pub(crate) mod retention;
+pub(crate) mod roll;
 mod snapshots;
 mod state;
 mod sync;

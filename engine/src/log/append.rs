@@ -35,11 +35,9 @@ use crate::log::{Log, Phase};
 use crate::producer_state::{Admission, BatchMetadata, ProducerError};
 use crate::validate::ValidatedBatch;
 
-pub use queue::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};
-
 /// The maximum number of queued batches. Further appends are rejected. The broker slows producers
 /// down by the bytes in flight, which must take effect first even if batches are tiny.
-pub const QUEUE_BATCHES_MAX: usize = 1 << 20;
+pub(crate) const QUEUE_BATCHES_MAX: usize = 1 << 20;
 
 impl Log {
     /// Records that a batch was rejected before it reached the log. If it was its producer's first

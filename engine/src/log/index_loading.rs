@@ -15,9 +15,9 @@ use crate::log::recovery::scan::{ScanStep, ScannedBatch, Scanner};
 use crate::segment::{MaxTimestamp, Segment, file_name};
 
 /// The number of sealed segments without a reader that a log keeps when it loads other indexes.
-pub const LOADED_SEGMENTS_MAX: usize = 4;
+pub(crate) const LOADED_SEGMENTS_MAX: usize = 4;
 /// The number of sealed segments without a reader that a log keeps when it opens another file.
-pub const OPEN_SEGMENTS_MAX: usize = 8;
+pub(crate) const OPEN_SEGMENTS_MAX: usize = 8;
 /// The size in bytes of the largest index file that is read. Kafka's default size is 10 MiB.
 const INDEX_FILE_BYTES_MAX: u32 = 256 << 20;
 

@@ -25,7 +25,7 @@ use crate::segment::age::SegmentTimes;
 use crate::segment::{DeletionMode, LOST_SUFFIX, START_SUFFIX, Segment, file_name};
 
 /// The maximum number of segments deleted per retention check. The next check continues.
-pub const RETENTION_SEGMENTS_MAX: usize = 1024;
+const RETENTION_SEGMENTS_MAX: usize = 1024;
 
 /// The reason that the log start offset could not be advanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

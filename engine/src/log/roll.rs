@@ -31,12 +31,12 @@ use crate::segment::{LazyFile, Segment};
 
 /// The minimum preallocation in bytes. Between the limits it is a sixteenth of the segment's size.
 /// Up to one and a half windows are unused, and they count as used disk space.
-pub const RESERVE_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const RESERVE_BYTES_MIN: u64 = 1 << 20;
 /// The maximum preallocation in bytes. See [`RESERVE_BYTES_MIN`].
-pub const RESERVE_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const RESERVE_BYTES_MAX: u64 = 64 << 20;
 /// A segment below this size preallocates nothing, or this much if that lets its writes be held for
 /// a write-ahead log.
-pub const RESERVE_FROM_BYTES: u64 = 256 << 10;
+pub(crate) const RESERVE_FROM_BYTES: u64 = 256 << 10;
 /// The early writeback window in bytes while a write-ahead log covers the writes. It is small
 /// because the write-ahead log's next sync queues behind each writeback.
 const WAL_WRITEBACK_BYTES: u32 = 256 << 10;

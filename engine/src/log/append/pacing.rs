@@ -5,7 +5,7 @@ use millrace_io::{Mono, Op};
 use crate::segment::Segment;
 
 /// The size in bytes of unflushed index entries that triggers a flush.
-pub const INDEX_FLUSH_BYTES: usize = 4096;
+const INDEX_FLUSH_BYTES: usize = 4096;
 /// If the contract requires fsync, indexes are also flushed once the segment has grown by this many
 /// bytes and this many milliseconds have passed. Crash recovery scans from the last stored entry.
 const INDEX_LAG_MAX: IndexLag = IndexLag { bytes: 512 << 10, ms: 5_000 };

@@ -14,9 +14,9 @@ use crate::log::offsets::Offsets;
 use crate::producer_state::ProducerEntry;
 
 /// The maximum number of batches per write. Each needs two iovecs, and `IOV_MAX` is 1024.
-pub const GROUP_BATCHES_MAX: usize = 512;
+pub(crate) const GROUP_BATCHES_MAX: usize = 512;
 /// A vectored write takes no further batch once it has reached this many bytes.
-pub const GROUP_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const GROUP_BYTES_MAX: u64 = 16 << 20;
 /// A write is copied into one buffer if its batches are at most this large on average.
 const COPIED_BATCH_BYTES_MAX: u64 = 512;
 

@@ -379,7 +379,7 @@ fn prepare(
         broker.await_topics(&names, usize::try_from(plan.partitions).unwrap_or(1))?
     };
 
-    let leaders = Leaders::follow_all(names.clone(), &topic, &target.security)?;
+    let leaders = Leaders::follow(names.clone(), &topic, &target.security)?;
     let topics = Topics { partitions: topic.leaders.len() / names.len(), names };
     // Existing records are read only by a run without producers.
     let start = if plan.producers == 0 && !plan.reads_from_end { EARLIEST } else { LATEST };

@@ -125,7 +125,8 @@ impl KeyOffsets {
     }
 
     /// Returns the number of distinct keys.
-    pub const fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) const fn len(&self) -> usize {
         self.table.len()
     }
 

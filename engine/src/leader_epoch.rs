@@ -63,11 +63,6 @@ impl LeaderEpochs {
         self.entries.last().copied()
     }
 
-    /// The oldest epoch in the log.
-    pub fn earliest(&self) -> Option<EpochEntry> {
-        self.entries.first().copied()
-    }
-
     /// Records that `entry.epoch` starts at `entry.start_offset`.
     ///
     /// - Nothing changes if the epoch is already the latest and does not now start earlier.
@@ -254,7 +249,7 @@ mod tests {
         let truncate_start = |offset| {
             let mut truncated = cache.clone();
             let change = truncated.truncate_from_start(Offset(offset));
-            (change, truncated.earliest().expect("kept"), truncated.entries.len())
+            (change, truncated.entries[0], truncated.entries.len())
         };
         assert_eq!(truncate_start(9), (EpochChange::Unchanged, entry(2, 10), 3));
         assert_eq!(truncate_start(10), (EpochChange::Unchanged, entry(2, 10), 3));

@@ -50,18 +50,9 @@ pub(super) const EARLIEST: i64 = -2;
 pub(super) const LATEST: i64 = -1;
 
 impl Leaders {
-    /// Starts tracking `topic`, whose partitions must all have leaders. The thread exits when this
-    /// is dropped.
-    pub fn follow(name: &str, topic: &Topic, security: &Security) -> Result<Self> {
-        Self::follow_all(vec![name.to_owned()], topic, security)
-    }
-
-    /// Like [`Self::follow`], for the partitions of several topics.
-    pub(super) fn follow_all(
-        names: Vec<String>,
-        topic: &Topic,
-        security: &Security,
-    ) -> Result<Self> {
+    /// Starts tracking the topics `names`, whose partitions must all have leaders. The thread exits
+    /// when this is dropped.
+    pub(super) fn follow(names: Vec<String>, topic: &Topic, security: &Security) -> Result<Self> {
         let mut map = Map { leaders: vec![0; topic.leaders.len()], ..Map::default() };
         map.update(topic);
         let cache = Arc::new(Cache { map: Mutex::new(Arc::new(map)), version: AtomicU64::new(0) });
@@ -213,7 +204,8 @@ mod tests {
             brokers: Vec::new(),
         };
         let first = topic(&[Some("a"), Some("b")]);
-        let leaders = Leaders::follow("t", &first, &Security::default()).expect("a thread");
+        let leaders =
+            Leaders::follow(vec!["t".to_owned()], &first, &Security::default()).expect("a thread");
         let old = leaders.map();
 
         leaders.cache.update(&first);

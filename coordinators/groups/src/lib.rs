@@ -330,7 +330,8 @@ impl GroupCoordinator {
     }
 
     /// Returns the number of groups, excluding those of unsupported types.
-    pub fn group_count(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn group_count(&self) -> usize {
         self.groups.len()
     }
 

@@ -36,9 +36,6 @@ pub enum Hash {
 
 /// The lowest iteration count that Kafka accepts. Fake credentials use it too.
 pub const ITERATIONS_MIN: u32 = 4096;
-/// The highest iteration count that Kafka accepts. More would make logins slow for clients.
-pub const ITERATIONS_MAX: u32 = 16_384;
-
 impl Hash {
     /// Returns the size of the hash in bytes.
     pub const fn output_bytes(self) -> usize {

@@ -27,7 +27,7 @@ use millrace_net::ErrorCode;
 
 use crate::support::{
     ANY_PORT, Client, Cluster, Connection, NodeConfig, SetOnDrop, TIMEOUT, admin_get, batch,
-    env_or, metrics, millrace, run, wait_for, wait_for_value, wait_until, wait_until_eq,
+    env_or, millrace, run, wait_for, wait_for_value, wait_until, wait_until_eq,
 };
 
 const NODES: usize = 3;
@@ -202,7 +202,8 @@ fn nodes_that_were_killed_together_find_each_other_again() {
     producer.send_until(&client, 200);
     assert_eq!(read_back(&client, TOPIC, 0, 200), 200);
 
-    let all_metrics: String = cluster.running().map(|node| metrics(&node.admin())).collect();
+    let all_metrics: String =
+        cluster.running().map(|node| admin_get(&node.admin(), "/metrics")).collect();
     let mut waits = all_metrics.lines().filter(|line| line.contains("count{stage=\"replicate\"}"));
     assert!(waits.any(|line| !line.ends_with(" 0")), "no wait for the ISR was recorded");
 }

@@ -12,8 +12,8 @@ use millrace_net::messages::produce::ProduceRequest;
 use millrace_requests as requests;
 
 use crate::support::{
-    Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, TIMEOUT, batch, fetch_request,
-    metrics, produce_request, wait_until,
+    Broker, Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, TIMEOUT, admin_get, batch,
+    fetch_request, produce_request, wait_until,
 };
 
 /// The quota in bytes per second. Kafka's window holds ten seconds of it.
@@ -258,7 +258,7 @@ fn metrics_show_the_throttled_clients_and_their_throttle_time() {
     let user = r#"user="ANONYMOUS",client_id="""#;
     let mut text = String::new();
     wait_until("all series are exported", || {
-        text = metrics(&admin);
+        text = admin_get(&admin, "/metrics");
         let throttled = samples(&text, "millrace_quota_throttled_total");
         samples(&text, "millrace_quota_bytes_total").len() == 2
             && throttled.len() == 3

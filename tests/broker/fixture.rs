@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::support::{
-    ANY_PORT, Broker, Filesystem, Link, Network, Process, Resource, Speed, Volume, metrics,
+    ANY_PORT, Broker, Filesystem, Link, Network, Process, Resource, Speed, Volume, admin_get,
     millrace, run, wait_until,
 };
 
@@ -44,7 +44,7 @@ fn processes_take_settings_from_their_test_and_not_from_the_shell() {
 
     let value = |name| broker.connect().config_value(Resource::Broker("1"), name).unwrap();
     assert_eq!(["num.partitions", "log.retention.hours"].map(value), ["1", "2"]);
-    assert!(metrics(&broker.admin()).contains(r#"io_backend="epoll""#));
+    assert!(admin_get(&broker.admin(), "/metrics").contains(r#"io_backend="epoll""#));
     run(&mut broker.command("topic list"));
 }
 
@@ -110,7 +110,7 @@ fn killed_test_leaves_no_volume_or_process() {
     let path = lines.next().unwrap().unwrap();
     victim.signal("KILL");
 
-    wait_until("the victim has exited", || victim.exit_status().is_some());
+    wait_until("the victim has exited", || !victim.is_up());
     assert!(lines.next().is_none(), "the victim's child has closed the pipe");
     wait_until("the volume is removed", || !Path::new(&path).parent().unwrap().exists());
 }

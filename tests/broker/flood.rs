@@ -13,8 +13,8 @@ use millrace_net::messages::offset_fetch::OffsetFetchRequest;
 
 use self::clients::{Consumer, GROUP, LogFile, Producer};
 use crate::support::{
-    Cluster, Filesystem, Link, MILLRACE, Network, NodeConfig, Speed, TIMEOUT, Volume, env_or,
-    isolated, metrics, require_programs, run, wait_until, with_settings,
+    Cluster, Filesystem, Link, MILLRACE, Network, NodeConfig, Speed, TIMEOUT, Volume, admin_get,
+    env_or, isolated, require_programs, run, wait_until, with_settings,
 };
 
 const TOPIC: &str = "logs";
@@ -135,8 +135,12 @@ impl Flood {
     /// Returns the series of all nodes that count errors in responses to producers.
     fn produce_errors(&self) -> Vec<String> {
         const PREFIX: &str = r#"millrace_request_errors_total{api="Produce""#;
-        let text: String =
-            self.cluster.nodes.iter().map(|broker| metrics(&broker.admin())).collect();
+        let text: String = self
+            .cluster
+            .nodes
+            .iter()
+            .map(|broker| admin_get(&broker.admin(), "/metrics"))
+            .collect();
         text.lines().filter(|line| line.starts_with(PREFIX)).map(str::to_owned).collect()
     }
 

@@ -437,7 +437,7 @@ fn retention_by_disk_names_the_fullest_disk_and_the_groups_that_missed_records()
     }
     for group in groups {
         let line = format!("records were deleted before group {group} had read them");
-        wait_until(&line, || cluster.has_logged(&line));
+        wait_until(&line, || cluster.nodes.iter().any(|node| node.has_logged(&line)));
     }
 }
 

@@ -14,8 +14,8 @@ use millrace_replication::config_key::{Status, UpdateMode};
 use millrace_requests as requests;
 
 use crate::support::{
-    Broker, Connection, HEADER_BYTES, Resource, batch, file_names, now_ms, update_crc, wait_until,
-    wait_with_backoff, with_settings,
+    Broker, Connection, HEADER_BYTES, Resource, batch, batch_with_body, file_names, now_ms,
+    wait_until, wait_with_backoff, with_settings,
 };
 
 /// The default record timestamp. It is far in the past, so that tests can choose later ones.
@@ -458,11 +458,10 @@ fn timestamp_type(case: &mut Case<'_>) {
 /// Limits validation to the batch header, so that a wrong record length goes unnoticed.
 fn validation(case: &mut Case<'_>) {
     let bad = || {
-        let mut bytes = requests::single_record(TIMESTAMP, None, Some(b"value")).to_vec();
-        // The record's length follows the batch's header.
-        bytes[HEADER_BYTES] = 2;
-        update_crc(&mut bytes);
-        Bytes::from(bytes)
+        let mut body = batch(ProducerStamp::default(), ["value"])[HEADER_BYTES..].to_vec();
+        // A record starts with its length.
+        body[0] = 2;
+        batch_with_body(Codec::None, &body)
     };
 
     assert_eq!(case.produce(bad()).error_code, INVALID_RECORD);

@@ -13,7 +13,7 @@ use millrace_net::messages::describe_log_dirs::DescribeLogDirsRequest;
 use millrace_requests as requests;
 
 use crate::support::{
-    Broker, Cluster, Connection, NodeConfig, PLACED, batch, metrics, millrace, wait_until,
+    Broker, Cluster, Connection, NodeConfig, PLACED, admin_get, batch, millrace, wait_until,
     wait_until_eq,
 };
 
@@ -277,7 +277,7 @@ fn partitions_of_a_missing_log_dir_are_offline_and_return_intact() {
             let errors: Vec<i16> = log_dirs.iter().map(|dir| dir.error_code).collect();
             assert_eq!(errors, [0, STORAGE_ERROR][..names.len()]);
 
-            let text = metrics(&broker.admin());
+            let text = admin_get(&broker.admin(), "/metrics");
             assert!(text.contains("\nmillrace_partitions_offline 3\n"), "{text}");
             assert!(text.contains("\nmillrace_log_dirs_offline 1\n"), "{text}");
             broker.wait_for_log("3 partitions are offline");

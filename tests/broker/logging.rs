@@ -9,7 +9,8 @@ use millrace_net::messages::metadata::MetadataRequest;
 use serde_json::Value;
 
 use crate::support::{
-    ANY_PORT, Broker, Connection, Process, Resource, metrics, millrace, read_addresses, wait_until,
+    ANY_PORT, Broker, Connection, Process, Resource, admin_get, millrace, read_addresses,
+    wait_until,
 };
 
 const LOGGERS: Resource<'_> = Resource::Loggers("1");
@@ -203,7 +204,8 @@ fn requests_are_served_while_standard_error_is_blocked() {
             connection.receive::<MetadataRequest>(8).unwrap();
         }
     }
-    let has_dropped = !metrics(&admin).contains("\nmillrace_log_lines_dropped_total 0\n");
+    let has_dropped =
+        !admin_get(&admin, "/metrics").contains("\nmillrace_log_lines_dropped_total 0\n");
 
     process.signal("TERM");
     let rest: Vec<String> = lines.collect();

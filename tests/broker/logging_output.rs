@@ -8,7 +8,7 @@ use std::process::Command;
 use millrace_logging::{Format, LoggingConfig};
 
 use crate::support::{
-    ANY_PORT, Connection, Process, metrics, millrace, read_addresses, wait_until,
+    ANY_PORT, Connection, Process, admin_get, millrace, read_addresses, wait_until,
 };
 
 /// A broker that logs every request to a non-blocking socket. It is killed when dropped.
@@ -61,7 +61,7 @@ fn a_broker_whose_output_is_closed_serves_and_counts_the_lost_lines() {
     drop(lines);
     wait_until("a lost line is counted", || {
         broker.connection.metadata().unwrap();
-        !metrics(&broker.admin).contains("\nmillrace_log_lines_dropped_total 0\n")
+        !admin_get(&broker.admin, "/metrics").contains("\nmillrace_log_lines_dropped_total 0\n")
     });
 
     broker.process.signal("TERM");

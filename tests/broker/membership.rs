@@ -200,7 +200,8 @@ impl Node<'_> {
 
     /// Returns the outcome so far. A waiting node is one that has tried to reach another node.
     fn outcome(&mut self, naming: Naming) -> Option<Outcome> {
-        if let Some(status) = self.process.exit_status() {
+        if !self.process.is_up() {
+            let status = self.process.wait();
             assert!(status.code().is_some_and(|code| code > 0), "{status}");
             return Some(Outcome::Refuses);
         }

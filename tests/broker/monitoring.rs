@@ -6,8 +6,7 @@ use millrace_net::messages::metadata::MetadataRequest;
 use serde_json::Value;
 
 use crate::support::{
-    Broker, Connection, FETCH_VERSION, Resource, admin_get, batch, fetch_request, metrics,
-    wait_until,
+    Broker, Connection, FETCH_VERSION, Resource, admin_get, batch, fetch_request, wait_until,
 };
 
 fn start(dir: &tempfile::TempDir) -> (Broker, Connection) {
@@ -27,7 +26,7 @@ fn produce(connection: &mut Connection, topic: &str, partition: i32, bytes: usiz
 
 /// Returns the bytes in, the bytes out and the size of a topic, or nothing if it has no series.
 fn topic_series(broker: &Broker, topic: &str) -> Vec<usize> {
-    let text = metrics(&broker.admin());
+    let text = admin_get(&broker.admin(), "/metrics");
     let value_of = |name| {
         let series = format!("millrace_topic_{name}{{topic=\"{topic}\"}} ");
         text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
@@ -81,7 +80,7 @@ fn the_series_limit_keeps_the_largest_topics_and_does_not_apply_to_the_page() {
     connection.set_configs(Resource::AllBrokers, &[("millrace.topic.metrics.max", Some("1"))]);
     wait_until("all topics are tallied", || json(&broker, "/cluster")["size_bytes"] == size);
     wait_until("two are omitted", || {
-        metrics(&broker.admin()).contains("\nmillrace_topics_left_out 2\n")
+        admin_get(&broker.admin(), "/metrics").contains("\nmillrace_topics_left_out 2\n")
     });
     assert_eq!(["a", "b", "c"].map(|topic| topic_series(&broker, topic).len()), [0, 3, 0]);
 

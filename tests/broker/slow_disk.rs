@@ -97,7 +97,7 @@ fn saturated_disks_change_neither_the_leader_nor_the_isr() {
     for volume in &volumes {
         volume.set_speed(Speed::UNLIMITED);
     }
-    assert!(!cluster.has_logged("is stalled"));
+    assert!(!cluster.nodes.iter().any(|node| node.has_logged("is stalled")));
 }
 
 #[test]

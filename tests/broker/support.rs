@@ -16,8 +16,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub(crate) use self::batches::{HEADER_BYTES, batch, batch_with_body, update_crc};
-pub(crate) use self::broker::{Broker, admin_get, metrics, read_addresses, with_settings};
+pub(crate) use self::batches::{HEADER_BYTES, batch, batch_with_body};
+pub(crate) use self::broker::{Broker, admin_get, read_addresses, with_settings};
 pub(crate) use self::client::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, Resource, fetch_request, produce_request,
     read_frame,
@@ -27,7 +27,7 @@ pub(crate) use self::cluster::{
     has_open_replica,
 };
 pub(crate) use self::network::{Link, Network, PacketFilter};
-pub(crate) use self::ports::{ANY_PORT, reserve_address, start_closing_server};
+pub(crate) use self::ports::{ANY_PORT, reserve_address};
 use self::process::BACKEND_VARIABLE;
 pub(crate) use self::process::{MILLRACE, Process, isolated, millrace};
 pub(crate) use self::sandbox::{new_boot, require_programs, run};

@@ -11,7 +11,7 @@ use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::random::Random;
 use millrace_wire::{Uuid, Writer};
 
-use crate::support::{Broker, Connection, Resource, metrics};
+use crate::support::{Broker, Connection, Resource, admin_get};
 
 /// The encoded field `aggregation_temporality` with the value `DELTA`.
 const DELTA_TEMPORALITY: [u8; 2] = [2 << 3, 1];
@@ -79,7 +79,7 @@ impl Fixture {
     }
 
     fn series(&self) -> Vec<String> {
-        metrics(&self.broker.admin())
+        admin_get(&self.broker.admin(), "/metrics")
             .lines()
             .filter(|line| line.starts_with("kafka_client_"))
             .map(str::to_owned)

@@ -1,7 +1,7 @@
 //! A broker that owns its data directory, and the commands that tests run against it.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Output, Stdio};
 
@@ -193,6 +193,14 @@ fn serve(listen: &str, data: &Path, arguments: &[&str]) -> Option<Broker> {
     let mut command = millrace();
     command.arg("serve").env_clear().stdout(Stdio::null());
     Broker::try_start(&mut command, listen, data, arguments)
+}
+
+/// Starts a server that closes every connection, and returns its address.
+pub(crate) fn start_closing_server() -> SocketAddr {
+    let listener = TcpListener::bind(ANY_PORT).unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || listener.incoming().for_each(drop));
+    address
 }
 
 /// Returns one field of each object in an array.

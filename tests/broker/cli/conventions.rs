@@ -5,8 +5,8 @@ use std::process::Command;
 use clap::CommandFactory;
 use millrace_cli::Arguments;
 
-use super::broker::{CliBroker, text};
-use crate::support::{millrace, start_closing_server};
+use super::broker::{CliBroker, start_closing_server, text};
+use crate::support::millrace;
 
 /// These commands run a broker, are interactive, or print a file for another program.
 const WITHOUT_JSON: [&str; 11] = [

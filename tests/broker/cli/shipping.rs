@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 
-use super::broker::{CliBroker, run, spawn, text};
-use crate::support::{ANY_PORT, Process, millrace, read_frame, start_closing_server, wait_until};
+use super::broker::{CliBroker, run, spawn, start_closing_server, text};
+use crate::support::{ANY_PORT, Process, millrace, read_frame, wait_until};
 
 /// The numbers of a text of numbered lines.
 fn numbers(text: &str) -> Vec<u64> {

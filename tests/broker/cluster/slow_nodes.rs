@@ -5,7 +5,7 @@ use std::time::Duration;
 use millrace_engine::ProducerStamp;
 use millrace_net::messages::produce::ProduceRequest;
 
-use crate::support::{Cluster, PLACED, batch, metrics, produce_request, wait_until};
+use crate::support::{Cluster, PLACED, admin_get, batch, produce_request, wait_until};
 
 #[test]
 fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
@@ -28,7 +28,8 @@ fn paused_follower_leaves_the_isr_early_is_reported_and_returns() {
     leader.wait_for_log("broker 3 is slow");
     client.await_state(PLACED, 1, 2);
     wait_until("the metrics name the follower", || {
-        metrics(&leader.admin()).contains("millrace_follower_slow_delay_seconds{follower=\"3\"}")
+        admin_get(&leader.admin(), "/metrics")
+            .contains("millrace_follower_slow_delay_seconds{follower=\"3\"}")
     });
     let doctor = format!("doctor --admin {}", leader.admin());
     wait_until("doctor names the follower", || {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use super::PARTITIONS;
-use crate::support::{Process, run, wait_for};
+use crate::support::{Process, run, wait_until};
 
 pub(super) const GROUP: &str = "readers";
 const FILE_LINES: u64 = 50_000;
@@ -82,8 +82,8 @@ impl Producer {
             producer.progress.should_stop.store(true, Ordering::Relaxed);
         }
         for producer in &mut producers {
-            let status = wait_for("all lines are acknowledged", || producer.process.exit_status());
-            assert!(status.success(), "a producer has failed");
+            wait_until("all lines are acknowledged", || !producer.process.is_up());
+            assert!(producer.process.wait().success(), "a producer has failed");
         }
         producers.iter().map(Self::lines).sum()
     }

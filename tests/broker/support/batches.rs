@@ -37,12 +37,7 @@ pub(crate) fn batch_with_body(codec: Codec, body: &[u8]) -> Bytes {
     batch[LENGTH_FIELD].copy_from_slice(&length.to_be_bytes());
     // The codec is the low bits of the attributes.
     batch[ATTRIBUTES_FIELD].copy_from_slice(&codec.id().to_be_bytes());
-    update_crc(&mut batch);
-    Bytes::from(batch)
-}
-
-/// Makes the CRC of an edited batch valid again.
-pub(crate) fn update_crc(batch: &mut [u8]) {
     let crc = crc32c(&batch[CRC_FIELD.end..]);
     batch[CRC_FIELD].copy_from_slice(&crc.to_be_bytes());
+    Bytes::from(batch)
 }

@@ -143,7 +143,7 @@ impl Broker {
 
     /// Returns the sum of a metric over all its series.
     pub(crate) fn metric(&self, name: &str) -> u64 {
-        let text = metrics(&self.admin());
+        let text = admin_get(&self.admin(), "/metrics");
         let series = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
         series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
@@ -156,7 +156,7 @@ impl Broker {
 
     /// Returns the value of a series that must exist. Its name includes any labels.
     pub(crate) fn sample(&self, series: &str) -> u64 {
-        let text = metrics(&self.admin());
+        let text = admin_get(&self.admin(), "/metrics");
         text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).expect(series)
     }
 }
@@ -218,11 +218,6 @@ fn address_after(prefix: &str, line: &str) -> Option<SocketAddr> {
 pub(crate) fn with_settings<'a>(arguments: &[&'a str], settings: &[&'a str]) -> Vec<&'a str> {
     let flags = settings.iter().flat_map(|setting| ["--set", setting]);
     arguments.iter().copied().chain(flags).collect()
-}
-
-/// Returns the text at `/metrics` of an admin port.
-pub(crate) fn metrics(admin: &str) -> String {
-    admin_get(admin, "/metrics")
 }
 
 /// Returns the HTTP response of an admin port, including its headers.

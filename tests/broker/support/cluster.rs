@@ -15,7 +15,7 @@ use millrace_net::messages::describe_quorum::{self as quorum, DescribeQuorumRequ
 
 pub(crate) use self::client::{Client, PartitionState, has_open_replica};
 pub(crate) use self::node::{Node, NodeConfig};
-use super::{Broker, Connection, Network, admin_get, metrics, wait_for_value};
+use super::{Broker, Connection, Network, admin_get, wait_for_value};
 
 /// The usual name of a topic whose replicas a test assigns.
 pub(crate) const PLACED: &str = "placed";
@@ -123,11 +123,6 @@ impl Cluster {
     pub(crate) fn quorum(&self) -> Option<(i32, Vec<i32>)> {
         self.running().find_map(|node| describe_quorum(node.address))
     }
-
-    /// Returns whether any node has logged `text`.
-    pub(crate) fn has_logged(&self, text: &str) -> bool {
-        self.nodes.iter().any(|node| node.has_logged(text))
-    }
 }
 
 /// What a node reports about its cluster.
@@ -144,7 +139,7 @@ impl View {
         let is_live =
             |line: &&str| line.starts_with("millrace_broker_fenced{") && line.ends_with(" 0");
         Self {
-            live_brokers: metrics(&admin).lines().filter(is_live).count(),
+            live_brokers: admin_get(&admin, "/metrics").lines().filter(is_live).count(),
             voters: broker.metric("millrace_quorum_voters"),
             in_sync_reply: admin_get(&admin, "/insync"),
         }

@@ -55,14 +55,6 @@ pub(crate) fn reserve_address() -> SocketAddr {
     Reservations::of_current_test().reserve(ANY_PORT.parse().unwrap()).unwrap()
 }
 
-/// Starts a server that closes every connection, and returns its address.
-pub(crate) fn start_closing_server() -> SocketAddr {
-    let listener = TcpListener::bind(ANY_PORT).unwrap();
-    let address = listener.local_addr().unwrap();
-    std::thread::spawn(move || listener.incoming().for_each(drop));
-    address
-}
-
 #[test]
 fn a_reserved_address_refuses_connections_unless_a_server_listens_on_it() {
     let address = reserve_address();

@@ -81,13 +81,8 @@ impl Process {
         self.child.wait().unwrap()
     }
 
-    /// Returns `None` while the process runs.
-    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().unwrap()
-    }
-
     pub(crate) fn is_up(&mut self) -> bool {
-        self.exit_status().is_none()
+        self.child.try_wait().unwrap().is_none()
     }
 
     /// Returns the resident anonymous memory.

@@ -1,0 +1,105 @@
+//! Finds the ways to log in that do not depend on a user's SCRAM credentials.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_cli_base::cluster::Cluster;
+use millrace_cli_base::error::CliError;
+use millrace_cli_base::output;
+use millrace_net::messages::api_versions::{ApiVersionsRequest, SettingReport};
+use millrace_status::logins::{LoginKind, REQUEST_NAME};
+
+use crate::node_report;
+
+/// What the running nodes have reported, with each node's id. Apache Kafka reports nothing.
+pub(super) struct Logins(Vec<(i32, SettingReport)>);
+
+impl Logins {
+    /// Requests the reports, and warns of each broker whose logins remain unknown.
+    pub(super) fn request(cluster: &mut Cluster) -> Self {
+        let mut entries = Vec::new();
+        // A controller listener manages SCRAM users too, but lists no brokers.
+        let running = cluster.running().unwrap_or_else(|error| {
+            output::warn(&format!("the PLAIN users are unknown: {}", error.message()));
+            Vec::new()
+        });
+        let unknown = |id, reason: &str| {
+            output::warn(&format!("the PLAIN users of broker {id} are unknown: {reason}"));
+        };
+
+        for &id in &running {
+            let request = ApiVersionsRequest::default();
+            match cluster
+                .node(id)
+                .and_then(|node| node_report::request_as(node, REQUEST_NAME, request))
+            {
+                Ok(Some(report)) => {
+                    entries
+                        .extend(report.settings.into_iter().map(|entry| (report.node_id, entry)));
+                }
+                Ok(None) => unknown(id, "it is Apache Kafka or an older Millrace"),
+                Err(error) => unknown(id, error.message()),
+            }
+        }
+
+        let registered = cluster.bootstrap.describe_cluster().map(|described| described.brokers);
+        for broker in registered.unwrap_or_default() {
+            if !running.contains(&broker.broker_id) {
+                unknown(broker.broker_id, "it is not running");
+            }
+        }
+        Self(entries)
+    }
+
+    /// Returns the users that have an entry of this kind.
+    pub(super) fn users(&self, kind: LoginKind) -> BTreeSet<&str> {
+        self.of_kind(kind).map(|(_, entry)| entry.name.as_str()).collect()
+    }
+
+    /// Describes the listeners and nodes at which a user has an entry of this kind, if there are any.
+    pub(super) fn places(&self, kind: LoginKind, user: &str) -> Option<String> {
+        let mut nodes: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (node, entry) in self.of_kind(kind).filter(|(_, entry)| entry.name == user) {
+            nodes.entry(entry.value.as_deref().unwrap_or_default()).or_default().insert(*node);
+        }
+
+        let places = nodes.into_iter().map(|(listener, nodes)| {
+            format!("listener {listener} of the nodes {:?}", Vec::from_iter(nodes))
+        });
+        Some(places.collect::<Vec<_>>().join(" and ")).filter(|text| !text.is_empty())
+    }
+
+    /// Returns an error that says how the user can log in without SCRAM credentials, if that is possible.
+    pub(super) fn remaining(&self, user: &str) -> Option<CliError> {
+        let mut ways = Vec::new();
+        let mut remedies = Vec::new();
+        if let Some(places) = self.places(LoginKind::Plain, user) {
+            ways.push(format!("its PLAIN password at {places}"));
+            remedies.push(format!(
+                "change or remove user_{user} in that listener's sasl.jaas.config, with `millrace \
+                 config set --broker all` or in each node's file"
+            ));
+        }
+        if self.users(LoginKind::DelegationToken).contains(user) {
+            ways.push("a delegation token".to_owned());
+            remedies.push("expire the user's tokens with kafka-delegation-tokens.sh".to_owned());
+        }
+
+        if ways.is_empty() {
+            return None;
+        }
+        let error = CliError::refused(format!(
+            "user {user} can still log in with {}",
+            ways.join(", and with ")
+        ));
+        Some(remedies.into_iter().fold(error, CliError::hint))
+    }
+
+    /// Returns the entries of all other kinds.
+    pub(super) fn without(&self, kind: LoginKind) -> Self {
+        Self(self.0.iter().filter(|(_, entry)| entry.source != kind.name()).cloned().collect())
+    }
+
+    fn of_kind(&self, kind: LoginKind) -> impl Iterator<Item = &(i32, SettingReport)> {
+        self.0.iter().filter(move |(_, entry)| entry.source == kind.name())
+    }
+}

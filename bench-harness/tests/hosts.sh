@@ -5,6 +5,8 @@
 set -euo pipefail
 [ $# -eq 1 ] || { sed -n '2,4p' "$0"; exit 2; }
 [ -n "${HOSTS_TEST_ISOLATED:-}" ] || HOSTS_TEST_ISOLATED=1 exec unshare --net --mount "$0" "$@"
+# The brokers must take no settings from the shell.
+unset CLUSTER_ID "${!KAFKA_@}" "${!MILLRACE_@}"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -369,7 +369,11 @@ fn launch(
             command.arg(port.to_string()).arg(dir.data()).args(set).args(extra_args);
 
             // Kafka is not pinned, so it must not inherit the CPU of a pinned generator.
-            let cpus = if cpus.is_empty() { Vec::new() } else { (0..sys::online_cpus()).collect() };
+            let cpus = if cpus.is_empty() {
+                Vec::new()
+            } else {
+                millrace_host::Host::here().online_cpus()
+            };
             let process = dir.spawn(group.apply(&mut command), &cpus)?;
             Ok(Instance { _leash: group.leash(&process)?, process, addr, admin: None })
         }

@@ -25,6 +25,11 @@ impl Host {
         self.names("/sys/devices/system/cpu").iter().filter(|name| is_cpu(name)).count()
     }
 
+    /// Returns the online CPUs in ascending order, regardless of this process's affinity.
+    pub fn online_cpus(&self) -> Vec<usize> {
+        cpu_list(self, "/sys/devices/system/cpu/online").into_iter().flatten().collect()
+    }
+
     /// Returns the model of the first CPU.
     pub fn cpu_model(&self) -> Option<String> {
         Some(self.parse::<CpuInfo>("/proc/cpuinfo")?.model_name(0)?.to_owned())
@@ -56,8 +61,7 @@ impl Host {
     pub fn idle_ns(&self, cpus: &[usize]) -> Option<u64> {
         // The parser drops the numbers of the CPUs, but the kernel lists exactly those that are online.
         let times = self.kernel_stats()?.cpu_time;
-        let online = cpu_list(self, "/sys/devices/system/cpu/online");
-        let online: Vec<usize> = online.into_iter().flatten().collect();
+        let online = self.online_cpus();
         if online.len() != times.len() {
             return None;
         }

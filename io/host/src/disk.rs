@@ -32,6 +32,8 @@ pub struct DiskActivity {
     pub operation_ms: u64,
     /// The sum of their sizes.
     pub bytes: u64,
+    /// The completed writes alone.
+    pub writes: u64,
 }
 
 impl DiskActivity {
@@ -47,6 +49,7 @@ impl DiskActivity {
             operations: reads + writes,
             operation_ms: read_ms + write_ms,
             bytes: (read + written) * SECTOR_BYTES,
+            writes,
         })
     }
 }

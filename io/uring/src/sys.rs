@@ -23,8 +23,8 @@ pub(crate) use process::{
 };
 pub use process::{
     Usage, allowed_cpus, become_idle, become_realtime, block_stop_signals, confine_thread,
-    ignore_broken_pipes, is_hangup_ignored, online_cpus, page_bytes, pin_thread, process_cpu_ns,
-    resume, suspend, unblock_stop_signals, usage, wait_stop_signal,
+    ignore_broken_pipes, is_hangup_ignored, page_bytes, pin_thread, process_cpu_ns, resume,
+    suspend, unblock_stop_signals, usage, wait_stop_signal,
 };
 pub use socket::{
     More, accept, can_enlarge_receive_buffers, listen, no_delay_everywhere, receive_append,
@@ -95,13 +95,10 @@ pub fn suspended_ms() -> u64 {
 }
 
 /// Returns the number of writes that a block device has completed, or `None` if `device` is not one.
-///
-/// Source: the kernel's Documentation/block/stat.rst.
 pub fn device_writes(device: u64) -> Option<u64> {
     let path =
-        format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
-    // The fifth field counts the completed writes.
-    std::fs::read_to_string(path).ok()?.split_whitespace().nth(4)?.parse().ok()
+        format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    Some(millrace_host::DiskActivity::read(&millrace_host::Host::here(), &path)?.writes)
 }
 
 /// Makes mimalloc return this thread's free memory to the kernel. It otherwise does so only while

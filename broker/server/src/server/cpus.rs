@@ -66,7 +66,7 @@ impl PinnedCpus {
     pub(super) fn claim(shards: u16, cpus: usize) -> Self {
         let allowed = sys::allowed_cpus();
         // Claims are not visible across network namespaces, so a container pins only within a cpuset.
-        if is_in_container() && allowed.len() >= sys::online_cpus() {
+        if is_in_container() && allowed.len() >= Host::here().online_cpus().len() {
             return Self::default();
         }
         Self::claim_among("millrace", shards, &candidates(&Host::here(), shards, cpus, &allowed))

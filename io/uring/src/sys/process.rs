@@ -33,18 +33,6 @@ pub fn allowed_cpus() -> Vec<usize> {
     (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
 }
 
-/// Returns the number of online CPUs regardless of this process's affinity, or 0 if it is unknown.
-pub fn online_cpus() -> usize {
-    // The C library's count may be that of the affinity mask, so the kernel's list is read.
-    let list = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
-    // The list has the form `0-3,8`.
-    let count = |range: &str| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        Some((first.parse::<usize>().ok()?..=last.parse().ok()?).count())
-    };
-    list.trim().split(',').filter_map(count).sum()
-}
-
 /// Sets the nice value of the calling thread.
 pub(crate) fn set_niceness(niceness: i32) -> io::Result<()> {
     // On Linux, this affects only the calling thread.

@@ -33,8 +33,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-cli",
             "millrace-config",
+            "millrace-host",
             "millrace-logging",
-            "millrace-properties",
             "millrace-replication",
             "millrace-server",
             "millrace-text",

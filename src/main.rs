@@ -421,7 +421,7 @@ fn run(
 fn serve_failover_checks(server: &Server, flags: Serve, piped: Option<Loaded>) {
     let load = move || piped.clone().or_else(|| read_config(flags.clone()).ok());
 
-    if let Err(error) = server.serve_failover_checks_of(load) {
+    if let Err(error) = server.serve_failover_checks(load) {
         warn!(target: target::SERVER, %error, "cannot start the thread for doctor's checks");
     }
 }

@@ -267,7 +267,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
-    ("status", &[]),
+    ("status", &["millrace-net", "millrace-wire"]),
     (
         "tests/fuzz",
         &[
@@ -307,6 +307,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-replication",
             "millrace-requests",
             "millrace-shard",
+            "millrace-status",
             "millrace-tier",
             "millrace-tls",
             "millrace-transactions",
@@ -333,7 +334,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("tier/store", &["millrace-io", "millrace-text", "millrace-tls"]),
     ("tuning", &["millrace-host", "millrace-host-checks", "millrace-load", "millrace-uring"]),
-    ("tuning/checks", &["millrace-host", "millrace-net", "millrace-text", "millrace-uring"]),
+    ("tuning/checks", &["millrace-host", "millrace-status", "millrace-text", "millrace-uring"]),
 ];
 
 /// Each component of a shard, and the other components that it may import.

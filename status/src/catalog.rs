@@ -28,20 +28,20 @@ pub enum Scope {
     Cluster,
     /// It needs the report of a Millrace node.
     Node,
+    /// It needs a round of failover checks, in which the nodes dial each other and read their files.
+    Failover,
 }
 
 macro_rules! checks {
-    (
-        $(#[$attribute:meta])* enum $catalog:ident;
-        $($variant:ident $name:literal $severity:ident $scope:ident, $problem:literal, $remedy:expr;)*
-    ) => {
-        $(#[$attribute])*
+    ($($variant:ident $name:literal $severity:ident $scope:ident, $problem:literal, $remedy:expr;)*) => {
+        /// A kind of problem. Reports list problems of equal severity in this order, which has
+        /// causes before their effects.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum $catalog {
+        pub enum Check {
             $(#[doc = $problem] $variant,)*
         }
 
-        impl $catalog {
+        impl Check {
             /// All checks, in order.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
@@ -69,25 +69,48 @@ macro_rules! checks {
             pub const fn remedy(self) -> &'static str {
                 match self { $(Self::$variant => $remedy,)* }
             }
-
-            /// Returns the check with this name. A newer node may report one that is unknown here.
-            pub fn named(name: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|check| check.name() == name)
-            }
         }
     };
 }
-pub(crate) use checks;
 
+impl Check {
+    /// Returns the check with this name. A newer node may report one that is unknown here.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|check| check.name() == name)
+    }
+
+    /// Returns the checks that have this scope.
+    pub fn all_in(scope: Scope) -> Vec<Self> {
+        Self::ALL.iter().copied().filter(|check| check.scope() == scope).collect()
+    }
+
+    /// Returns the remedy, and suggests a trim if that would help and some topic would accept one.
+    pub fn advice(self, has_trimmable_topic: bool) -> String {
+        let lacks_space = matches!(
+            self,
+            Self::DiskFull
+                | Self::DiskLow
+                | Self::DiskFilling
+                | Self::CopyAwaitsRoom
+                | Self::WorkAwaitsRoom
+                | Self::OriginalsExceedDisk
+        );
+
+        if lacks_space && has_trimmable_topic {
+            format!("{} {TRIM}", self.remedy())
+        } else {
+            self.remedy().to_owned()
+        }
+    }
+}
+
+const TRIM: &str = "To give up the oldest records of a topic whose cleanup.policy includes delete, lower its \
+    retention.bytes or retention.ms, or use `millrace topic trim`.";
 const FREE_SPACE: &str = "Enlarge the disk, or delete topics. If another disk has room, use `millrace partition move`. \
     `millrace topic analyze` shows what compression would save. Do not delete segment files by hand.";
 const MIRROR_REMEDY: &str = "Run `millrace mirror status NAME` for the cause.";
 
 checks! {
-    /// A kind of problem. Causes are ordered before their effects, but new checks go last, so that
-    /// the variants keep their numbers.
-    enum Check;
-
     Unreachable "unreachable" Error Client,
         "No connection to the cluster works.",
         "Check that a node runs at this address, and that no firewall blocks it. If it accepts \
@@ -295,24 +318,84 @@ checks! {
         "A node is near or above its memory limit, so the kernel may end it.",
         "Raise the limit of its container and millrace.memory.bytes, or reduce its partitions, \
          connections, groups or producer ids.";
+    CopyAwaitsRoom "copy-awaits-room" Warning Node,
+        "Replicas stay out of their ISR, because their disk is too small for the partitions. A \
+         disk deletes no records for a replica that has not been in sync on it.",
+        "Check that the right disk is mounted, and enlarge or free it. If another disk has room, use \
+         `millrace partition move`.";
+    WorkAwaitsRoom "work-awaits-room" Warning Node,
+        "A compaction, a compression, a repair, a move or a mirror waits, because it would take the \
+         space that producers need. It continues by itself when there is room.",
+        "Enlarge or free the disk. If another disk has room, use `millrace partition move`.";
+    OriginalsExceedDisk "originals-exceed-disk" Warning Node,
+        "Topics have compressed segments, but no longer compress. Their original bytes exceed the \
+         disk, so an equal disk could not replace it.",
+        "Set millrace.segment.compression=zstd again without cleanup.policy=compact, or enlarge the disk.";
+    SlowFollower "slow-follower" Warning Node,
+        "A leader keeps a slow broker out of its ISRs, so those partitions have one copy fewer.",
+        "Check the CPU steal, the disks and the network of the named broker, or the link if only \
+         one node names it. It returns by itself once it keeps up.";
+    NewConnectionFails "new-connection-fails" Error Failover,
+        "A node cannot open a new connection to another, which it needs when a leader or the \
+         controller changes.",
+        "Correct the certificate, trust store, password, ACL, address, firewall or MTU before you \
+         stop any node.";
+    RestartWouldFail "restart-would-fail" Warning Failover,
+        "With the files now on its disk, a node could not start or could not rejoin the cluster.",
+        "Correct its configuration, key store or trust store before it restarts.";
+    CertificateNotLoaded "certificate-not-loaded" Warning Failover,
+        "A key store or trust store on disk differs from the one in use.",
+        "Wait 20 seconds. If the node has refused the file, its log says why.";
+    DefaultSingleReplica "default-single-replica" Warning Client,
+        "New topics get one replica, although the cluster has three or more nodes.",
+        "Remove default.replication.factor from every node, and restart them one at a time. Set it to \
+         3 while Apache Kafka or an earlier version runs on any node.";
+    DefaultMinIsr "default-min-isr" Warning Client,
+        "min.insync.replicas is 1 for new topics, so acks=all may be acknowledged with a single copy.",
+        "Give the topics three replicas, and run `millrace config set --broker all \
+         min.insync.replicas=2`.";
+    SettingsDiffer "settings-differ" Warning Failover,
+        "Brokers differ in a setting, so some node's value does not apply, or a new leader could \
+         refuse what the present one accepts.",
+        "Give the setting one value on every node, in a rolling restart or, if it is dynamic, with \
+         `millrace config set --broker all`.";
+    InternalTopicNoSpare "internal-topic-no-spare" Warning Failover,
+        "An internal topic would be created without a spare replica, so the loss of a node would \
+         stop groups or transactions.",
+        "Raise the named replication factor above the minimum ISR on every node, and restart them \
+         one at a time.";
+    DefaultNoSpareReplica "default-no-spare-replica" Warning Failover,
+        "New topics need all their replicas for min.insync.replicas by default.",
+        "Set default.replication.factor above min.insync.replicas on every node, and restart them \
+         one at a time.";
+    CertificateIssuerDiffers "certificate-issuer-differs" Warning Failover,
+        "A listener for clients has a certificate from an unexpected CA, so clients may refuse it.",
+        "Restore the certificate. If the clients trust its CA, add that to the listener's trust \
+         store.";
+    CredentialOverridden "credential-overridden" Warning Failover,
+        "A dynamic setting overrides the PLAIN passwords in a node's configuration.",
+        "Give both the same users and passwords, or remove the dynamic sasl.jaas.config with \
+         `millrace config`.";
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failover::FailoverCheck;
-    use crate::node::NodeCheck;
+
+    #[test]
+    fn no_remedy_for_a_full_disk_suggests_a_trim_that_every_topic_would_refuse() {
+        for check in Check::ALL {
+            assert!(!check.advice(false).contains("topic trim"), "{check:?}");
+        }
+        assert!(Check::DiskFull.advice(true).contains("topic trim"));
+    }
 
     #[test]
     fn the_manual_lists_every_check_under_its_severity() {
         let manual = include_str!("../../docs/TROUBLESHOOTING.md");
-        let general = Check::ALL.iter().map(|check| (check.name(), check.severity()));
-        let failover = FailoverCheck::ALL.iter().map(|check| (check.name(), check.severity()));
-
-        let of_nodes = NodeCheck::ALL.iter().map(|check| (check.name(), check.severity()));
-
-        for (name, severity) in general.chain(failover).chain(of_nodes) {
-            let column = if severity == Severity::Error { 2 } else { 3 };
+        for check in Check::ALL {
+            let name = check.name();
+            let column = if check.severity() == Severity::Error { 2 } else { 3 };
             let mut cells = manual.lines().filter_map(|line| line.split('|').nth(column));
             assert!(cells.any(|cell| cell.contains(&format!("`{name}`"))), "{name}");
         }

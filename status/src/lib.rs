@@ -1,22 +1,24 @@
-//! The checks and thresholds that `millrace doctor` and the admin page share.
+//! How a node describes itself, and how a cluster is judged.
 //!
-//! `doctor` observes a cluster as a client, and the page as a node. Both pass their observations to
-//! the same [`rules`], and describe a problem with the same [`Check`].
+//! - [`report`] has the types of a node's report, and [`protocol`] the request for one.
+//! - `doctor` observes a cluster as a client, and the admin port as a node. Both describe what they
+//!   have seen as a [`cluster::Cluster`].
+//! - [`diagnosis::diagnose`] applies the [`rules`] to that view. It returns the problems, each with
+//!   its [`Check`], and the evidence for the verdict in [`survival`].
 
 #![forbid(unsafe_code)]
 
-mod any;
 mod catalog;
-pub mod disks;
-pub mod failover;
+pub mod cluster;
+pub mod diagnosis;
 pub mod forecast;
-pub mod logins;
-pub mod node;
+pub mod previous;
+pub mod protocol;
 pub mod racks;
+mod records;
+pub mod report;
 pub mod rules;
-pub mod savings;
 pub mod storage;
 pub mod survival;
 
-pub use any::AnyCheck;
 pub use catalog::{Check, Scope, Severity};

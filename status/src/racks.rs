@@ -59,12 +59,12 @@ pub struct Racks {
     /// The effect of losing each rack. It is empty unless there are several.
     pub losses: Vec<RackLoss>,
     /// The brokers that fail [`crate::Check::MissingRack`].
-    pub missing: Vec<i32>,
+    pub(crate) missing: Vec<i32>,
 }
 
 impl Racks {
     /// Groups the running brokers by rack.
-    pub fn new<'a>(brokers: impl IntoIterator<Item = (i32, Option<&'a str>)>) -> Self {
+    pub(crate) fn new<'a>(brokers: impl IntoIterator<Item = (i32, Option<&'a str>)>) -> Self {
         let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (id, rack) in brokers {
             by_name.entry(rack.unwrap_or_default()).or_default().push(id);
@@ -84,7 +84,7 @@ impl Racks {
 
     /// Takes the `running` ones of `total` voters into account. A voter without a known rack, such
     /// as a dedicated controller, may fail with any rack.
-    pub fn add_voters(&mut self, running: &[i32], total: usize) {
+    pub(crate) fn add_voters(&mut self, running: &[i32], total: usize) {
         let has_rack = |id: &&i32| self.losses.iter().any(|loss| loss.brokers.contains(id));
         let unknown = running.len() - running.iter().filter(has_rack).count();
 
@@ -100,11 +100,7 @@ impl Racks {
     }
 
     /// Takes a partition into account, and returns whether the loss of some rack would stop it.
-    pub fn add_partition(
-        &mut self,
-        state: PartitionState,
-        isr: &(impl Iterator<Item = i32> + Clone),
-    ) -> bool {
+    pub(crate) fn add_partition(&mut self, state: PartitionState, isr: &[i32]) -> bool {
         if !state.has_leader {
             return false;
         }
@@ -112,7 +108,7 @@ impl Racks {
         let needed = state.min_isr.min(state.replicas);
         let mut is_at_risk = false;
         for loss in &mut self.losses {
-            let remaining = isr.clone().filter(|id| !loss.brokers.contains(id)).count();
+            let remaining = isr.iter().filter(|id| !loss.brokers.contains(id)).count();
             if remaining == 0 {
                 loss.offline += 1;
                 is_at_risk = true;
@@ -160,7 +156,7 @@ mod tests {
                 in_sync: isr.len(),
                 min_isr: 2,
             };
-            racks.add_partition(state, &isr.iter().copied());
+            racks.add_partition(state, isr);
         }
 
         let found: Vec<_> =

@@ -21,7 +21,7 @@ const PRODUCER_IDS_MIN: u64 = 300;
 const MEMORY_PERCENT: u64 = 90;
 
 /// Checks the space of a disk. A negative size is unknown.
-pub fn disk(free_bytes: i64, total_bytes: i64) -> Option<Check> {
+pub(crate) fn disk(free_bytes: i64, total_bytes: i64) -> Option<Check> {
     let free = u64::try_from(free_bytes).ok()?;
     let total = u64::try_from(total_bytes).ok()?;
     if free >= total / 100 * FREE_PERCENT {
@@ -34,7 +34,7 @@ pub fn disk(free_bytes: i64, total_bytes: i64) -> Option<Check> {
 }
 
 /// Checks the end of a certificate's validity, which is negative if there is no certificate.
-pub const fn certificate(expiry_ms: i64, now_ms: i64) -> Option<Check> {
+pub(crate) const fn certificate(expiry_ms: i64, now_ms: i64) -> Option<Check> {
     if expiry_ms < 0 || expiry_ms.saturating_sub(now_ms) >= EXPIRY_DAYS * 86_400_000 {
         None
     } else if expiry_ms < now_ms {
@@ -45,7 +45,7 @@ pub const fn certificate(expiry_ms: i64, now_ms: i64) -> Option<Check> {
 }
 
 /// Whether a cluster fails [`Check::FewVoters`].
-pub const fn has_few_voters(voters: usize, has_several_nodes: bool) -> bool {
+pub(crate) const fn has_few_voters(voters: usize, has_several_nodes: bool) -> bool {
     has_several_nodes && voters < 3
 }
 
@@ -60,7 +60,7 @@ pub const fn is_memory_high(used_bytes: u64, limit_bytes: u64) -> bool {
 }
 
 /// Whether a group in this state fails [`Check::GroupRebalancing`].
-pub fn is_rebalancing(state: &str) -> bool {
+pub(crate) fn is_rebalancing(state: &str) -> bool {
     state.ends_with("Rebalance") || state == "Reconciling"
 }
 
@@ -115,7 +115,7 @@ impl BatchRates {
 
 /// What the checks need to know about a partition.
 #[derive(Clone, Copy, Debug)]
-pub struct PartitionState {
+pub(crate) struct PartitionState {
     /// Whether it has a leader that is running.
     pub has_leader: bool,
     /// Whether its first replica leads, or a move may still change that.
@@ -130,7 +130,7 @@ pub struct PartitionState {
 
 impl PartitionState {
     /// Returns the worst problem with the leader or the ISR.
-    pub fn availability(self) -> Option<Check> {
+    pub(crate) fn availability(self) -> Option<Check> {
         if !self.has_leader {
             Some(Check::PartitionOffline)
         } else if self.in_sync < self.min_isr.min(self.replicas) {
@@ -145,7 +145,7 @@ impl PartitionState {
     }
 
     /// Returns why the partition cannot lose a replica. That is expected of a single node.
-    pub const fn redundancy(self, has_several_nodes: bool) -> Option<Check> {
+    pub(crate) const fn redundancy(self, has_several_nodes: bool) -> Option<Check> {
         if !has_several_nodes || self.min_isr < self.replicas {
             None
         } else if self.replicas == 1 {
@@ -157,7 +157,7 @@ impl PartitionState {
 }
 
 /// Whether there are several replicas, and all of them are known to be in the same rack.
-pub fn is_single_rack<'a>(mut racks: impl Iterator<Item = Option<&'a str>>) -> bool {
+pub(crate) fn is_single_rack<'a>(mut racks: impl Iterator<Item = Option<&'a str>>) -> bool {
     let Some(first @ Some(_)) = racks.next() else { return false };
     racks.next() == Some(first) && racks.all(|rack| rack == first)
 }

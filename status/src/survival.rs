@@ -1,33 +1,32 @@
 //! Decides whether a cluster would survive the loss of any one node.
-//!
-//! `doctor`, the admin page and the `/failover` route all pass their findings to [`Evidence::verdict`].
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::failover::FailoverCheck;
 use crate::rules::PartitionState;
-use crate::{AnyCheck, Check, Severity};
+use crate::{Check, Severity};
 
 /// With any of these, the loss of some node would stop the controller, a partition or a client.
-const FATAL: &[AnyCheck] = &[
-    AnyCheck::Shared(Check::AdvertisedAddress),
-    AnyCheck::Shared(Check::NoController),
-    AnyCheck::Shared(Check::FewVoters),
-    AnyCheck::Shared(Check::PartitionOffline),
-    AnyCheck::Shared(Check::UnderMinIsr),
-    AnyCheck::Shared(Check::SingleReplica),
-    AnyCheck::Shared(Check::NoSpareReplica),
-    AnyCheck::Failover(FailoverCheck::NewConnectionFails),
-    AnyCheck::Failover(FailoverCheck::SettingsDiffer),
-    AnyCheck::Failover(FailoverCheck::InternalTopicNoSpare),
-    AnyCheck::Failover(FailoverCheck::CertificateIssuerDiffers),
+const FATAL: &[Check] = &[
+    Check::AdvertisedAddress,
+    Check::NoController,
+    Check::FewVoters,
+    Check::PartitionOffline,
+    Check::UnderMinIsr,
+    Check::SingleReplica,
+    Check::NoSpareReplica,
+    Check::NewConnectionFails,
+    Check::SettingsDiffer,
+    Check::InternalTopicNoSpare,
+    Check::CertificateIssuerDiffers,
 ];
 
 /// The observations from which the verdict follows.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
-    failed: BTreeSet<AnyCheck>,
+    failed: BTreeSet<Check>,
+    /// The checks that alone could not be made. Ignoring them gives a verdict.
+    unchecked: BTreeSet<Check>,
     /// The reasons why no node can be spared that have no check of their own.
     shortages: BTreeSet<&'static str>,
     is_incomplete: bool,
@@ -35,13 +34,19 @@ pub struct Evidence {
 
 impl Evidence {
     /// Records a check that has failed.
-    pub fn add_failure(&mut self, check: AnyCheck) {
+    pub fn add_failure(&mut self, check: Check) {
         self.failed.insert(check);
     }
 
-    /// Discards the failures of the check with this name.
-    pub fn ignore(&mut self, name: &str) {
-        self.failed.retain(|check| check.name() != name);
+    /// Records a check that could not be made.
+    pub(crate) fn add_unchecked(&mut self, check: Check) {
+        self.unchecked.insert(check);
+    }
+
+    /// Makes the verdict independent of a check.
+    pub fn ignore(&mut self, check: Check) {
+        self.failed.remove(&check);
+        self.unchecked.remove(&check);
     }
 
     /// Records that something on which the verdict depends could not be checked.
@@ -50,21 +55,21 @@ impl Evidence {
     }
 
     /// Records whether brokers run on more than one node.
-    pub fn add_brokers(&mut self, has_several_nodes: bool) {
+    pub(crate) fn add_brokers(&mut self, has_several_nodes: bool) {
         if !has_several_nodes {
             self.shortages.insert("only one broker runs");
         }
     }
 
     /// Records how many of the voters are running.
-    pub fn add_voters(&mut self, running: usize, all: usize) {
+    pub(crate) fn add_voters(&mut self, running: usize, all: usize) {
         if running < all && running <= all / 2 + 1 {
             self.shortages.insert("the quorum needs every running voter");
         }
     }
 
     /// Records the state of a partition.
-    pub fn add_partition(&mut self, state: PartitionState) {
+    pub(crate) fn add_partition(&mut self, state: PartitionState) {
         if state.in_sync < state.replicas && state.in_sync == state.min_isr {
             self.shortages.insert("partitions need every in-sync replica");
         }
@@ -80,7 +85,10 @@ impl Evidence {
             Survival::No(causes.join(", "))
         } else if self.failed.iter().any(|check| check.severity() == Severity::Error) {
             Survival::Unknown("the cluster has errors")
-        } else if self.is_incomplete || self.failed.contains(&Check::Incomplete.into()) {
+        } else if self.is_incomplete
+            || !self.unchecked.is_empty()
+            || self.failed.contains(&Check::Incomplete)
+        {
             Survival::Unknown("not everything was checked")
         } else {
             Survival::Yes
@@ -128,14 +136,14 @@ mod tests {
     #[test]
     fn a_cause_outweighs_missing_checks_unless_it_is_ignored() {
         let mut evidence = Evidence::default();
-        evidence.add_failure(Check::DiskLow.into());
+        evidence.add_failure(Check::DiskLow);
         assert_eq!(evidence.verdict(), Survival::Yes);
 
         evidence.mark_incomplete();
-        evidence.add_failure(FailoverCheck::SettingsDiffer.into());
+        evidence.add_failure(Check::SettingsDiffer);
         assert_eq!(evidence.verdict(), Survival::No("settings-differ".to_owned()));
 
-        evidence.ignore("settings-differ");
+        evidence.ignore(Check::SettingsDiffer);
         assert_eq!(evidence.verdict().known(), None);
     }
 

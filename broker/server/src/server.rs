@@ -269,19 +269,8 @@ impl Server {
     /// Lets `doctor` make this node try new connections and check its files. Only one server of a
     /// process may call this.
     ///
-    /// `read_config` reads the configuration as a restart would, and returns `None` if it is invalid.
+    /// `load` reads the configuration as a restart would, and returns `None` if it is invalid.
     pub fn serve_failover_checks(
-        &self,
-        read_config: impl Fn() -> Option<BrokerConfig> + Send + 'static,
-    ) -> io::Result<()> {
-        let statics = self.bound.setup.statics.clone();
-        let read = move || Some((read_config()?, statics.clone()));
-        failover::start(Arc::clone(&self.bound.setup), Box::new(read))
-    }
-
-    /// Like [`Self::serve_failover_checks`]. With the stored settings, the checks also find an edit
-    /// of the users that would lock the other nodes out.
-    pub fn serve_failover_checks_of(
         &self,
         load: impl Fn() -> Option<Loaded> + Send + 'static,
     ) -> io::Result<()> {

@@ -5,8 +5,10 @@ mod failover;
 mod faults;
 mod nodes;
 pub(crate) mod probe;
+mod problems;
 mod report;
 pub(crate) mod snapshot;
+mod view;
 
 use std::time::{Duration, Instant};
 
@@ -15,11 +17,10 @@ use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::{examples, now_ms};
-use millrace_status::racks::Racks;
 use millrace_text::units;
 use probe::{Probe, ProbeOptions};
 use report::Report;
-use snapshot::Snapshot;
+use snapshot::{ClusterState, Snapshot};
 
 /// With `--wait`, the checks are repeated after this pause.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -79,29 +80,31 @@ impl Doctor {
 /// Runs all checks.
 pub(crate) fn check(probe: &Probe, snapshot: &Snapshot) -> Report {
     let mut report = Report::default();
+    match &snapshot.cluster {
+        Some(cluster) => report = check_cluster(cluster, probe.transaction_age_ms),
+        None => report.evidence.mark_incomplete(),
+    }
+
     nodes::seeds(&mut report, snapshot);
     faults::metrics(&mut report, snapshot);
-    if let Some(cluster) = &snapshot.cluster {
-        report.cluster_id.clone_from(&cluster.id);
-        report.brokers = cluster.brokers.len();
-        report.partitions = cluster.partitions.len();
-        report.has_trimmable_topic = cluster.has_trimmable_topic();
-        report.racks =
-            Racks::new(cluster.brokers.iter().map(|(id, broker)| (*id, broker.rack.as_deref())));
-        nodes::brokers(&mut report, cluster, now_ms());
-        nodes::quorum(&mut report, cluster);
-        faults::nodes(&mut report, cluster, now_ms());
-        failover::nodes(&mut report, cluster);
-        failover::defaults(&mut report, cluster);
-        data::partitions(&mut report, cluster);
-        nodes::racks(&mut report);
-        data::disk_limits(&mut report, cluster);
-        data::moves(&mut report, cluster);
-        data::transactions(&mut report, cluster, now_ms() - probe.transaction_age_ms);
-        data::groups(&mut report, cluster);
-        data::overtaken_groups(&mut report, cluster);
-    } else {
-        report.evidence.mark_incomplete();
-    }
+    report
+}
+
+/// Adds to the shared diagnosis what only a client can check, and what could not be checked.
+fn check_cluster(cluster: &ClusterState, transaction_age_ms: i64) -> Report {
+    let mut report = problems::diagnosed(cluster, now_ms());
+    report.cluster_id.clone_from(&cluster.id);
+    report.brokers = cluster.brokers.len();
+    report.partitions = cluster.partitions.len();
+    report.has_trimmable_topic = cluster.has_trimmable_topic();
+
+    nodes::addresses(&mut report, cluster);
+    nodes::require_queries(&mut report, cluster);
+    faults::require_reports(&mut report, cluster);
+    failover::require_reports(&mut report, cluster);
+    failover::defaults(&mut report, cluster);
+    data::require_queries(&mut report, cluster);
+    data::disk_limits(&mut report, cluster);
+    data::transactions(&mut report, cluster, now_ms() - transaction_age_ms);
     report
 }

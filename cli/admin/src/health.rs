@@ -9,7 +9,7 @@ use millrace_cli_base::address::admin_address;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::outage::retry_while;
 use millrace_cli_base::output::{self, Output};
-use millrace_status::AnyCheck;
+use millrace_status::Check;
 use millrace_text::units;
 use serde_json::json;
 
@@ -50,7 +50,7 @@ pub struct Health {
 }
 
 fn check_name(text: &str) -> Result<String, String> {
-    let check = AnyCheck::named(text).ok_or("`millrace doctor` has no check of this name")?;
+    let check = Check::named(text).ok_or("`millrace doctor` has no check of this name")?;
     Ok(check.name().to_owned())
 }
 

@@ -1,4 +1,4 @@
-//! Requests the reports of Millrace nodes in private fields of ApiVersions, which other brokers ignore.
+//! Requests the reports of Millrace nodes.
 
 use std::collections::BTreeMap;
 
@@ -6,40 +6,51 @@ use millrace_cli_base::cluster::{CLIENT_ID, Cluster};
 use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::output;
 use millrace_client::Client;
-use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
+use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_status::previous;
+use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::report::NodeReport;
 
-/// Returns the report that `wanted` selects, or `None` if the broker does not know it.
+/// Returns a report, or `None` if the broker does not know its kind.
 pub(crate) fn request(
     broker: &mut Client,
-    wanted: ApiVersionsRequest,
+    kind: ReportKind,
 ) -> Result<Option<NodeReport>, CliError> {
-    request_as(broker, CLIENT_ID, wanted)
+    send(broker, &StatusRequest::new(kind))
 }
 
-/// Like [`request`], for a report that is selected by the name of the client's software.
-pub(crate) fn request_as(
+/// Like [`request`], for a request that has arguments.
+pub(crate) fn send(
     broker: &mut Client,
-    software: &str,
-    wanted: ApiVersionsRequest,
+    request: &StatusRequest,
 ) -> Result<Option<NodeReport>, CliError> {
-    let response = broker.call(&ApiVersionsRequest {
-        client_software_name: software.to_owned(),
-        client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
-        ..wanted
-    })?;
-
+    let response = broker.call(&request.within(greeting()))?;
     check(broker.address(), response.error_code, None)?;
-    // A broker that ignores the field leaves the report empty.
-    Ok((!response.report.release.is_empty()).then_some(response.report))
+    Ok(response.report)
+}
+
+/// Whether a broker that has sent no report is Apache Kafka, and not an earlier version of Millrace.
+/// Kafka has nothing to report, whereas that version may have compressed segments and own logins.
+pub(crate) fn is_kafka(broker: &mut Client) -> bool {
+    let response = broker.call(&previous::misrouted_request(greeting()));
+    response.is_ok_and(|response| response.error_code == 0)
+}
+
+fn greeting() -> ApiVersionsRequest {
+    ApiVersionsRequest {
+        client_software_name: CLIENT_ID.to_owned(),
+        client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..ApiVersionsRequest::default()
+    }
 }
 
 /// Like [`request`], but a broker that does not know the report is an error.
 pub(crate) fn require(
     cluster: &mut Cluster,
     id: i32,
-    wanted: &ApiVersionsRequest,
+    kind: ReportKind,
 ) -> Result<NodeReport, CliError> {
-    request(cluster.node(id)?, wanted.clone())?.ok_or_else(|| {
+    request(cluster.node(id)?, kind)?.ok_or_else(|| {
         CliError::refused(format!(
             "broker {id} sends no such report, because it is Apache Kafka or an older Millrace"
         ))
@@ -50,13 +61,13 @@ pub(crate) fn require(
 /// is down or sends none, and fails if no node does.
 pub(crate) fn of_all_nodes(
     cluster: &mut Cluster,
-    wanted: &ApiVersionsRequest,
+    kind: ReportKind,
 ) -> Result<BTreeMap<i32, NodeReport>, CliError> {
     let mut reports: BTreeMap<i32, NodeReport> = BTreeMap::new();
     let mut errors = Vec::new();
     let running = cluster.running()?;
     for &id in &running {
-        match require(cluster, id, wanted) {
+        match require(cluster, id, kind) {
             // A node can have a broker id for each shard.
             Ok(report) if reports.values().any(|other| other.node_id == report.node_id) => {}
             Ok(report) => drop(reports.insert(id, report)),
@@ -80,9 +91,4 @@ pub(crate) fn of_all_nodes(
         }
     }
     Ok(reports)
-}
-
-/// Returns the node's id with the name and the value of each named figure of its report.
-pub(crate) fn named_figures(report: &NodeReport) -> impl Iterator<Item = (i32, &str, i64)> {
-    report.balancer.iter().map(|figure| (report.node_id, figure.name.as_str(), figure.value))
 }

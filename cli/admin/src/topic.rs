@@ -361,7 +361,7 @@ impl Describe {
             "size_bytes": total.bytes,
             "oldest_timestamp": total.oldest_ms,
             "saved_bytes": total.saved_bytes,
-            "disk_limit": contents.disk_limit.as_ref().map(disk_limit_json),
+            "disk_limit": contents.storage.disk_limit.as_ref().map(disk_limit_json),
             "compression": contents.compression_json(),
             "retention": contents.retention_json(),
         })))

@@ -21,7 +21,7 @@ use millrace_net::messages::describe_user_scram_credentials::{
 };
 use millrace_sasl::scram::{Hash, ITERATIONS_MIN};
 use millrace_sasl::{Mechanism, Secret};
-use millrace_status::logins::LoginKind;
+use millrace_status::report::LoginKind;
 use serde_json::json;
 
 use self::logins::Logins;
@@ -265,6 +265,11 @@ impl Delete {
         }
 
         let logins = Logins::request(&mut cluster);
+        if let Some(id) = logins.earlier_broker {
+            let message =
+                format!("no user was deleted, because the login of broker {id} is unknown");
+            return Err(CliError::refused(message).hint("upgrade all nodes first"));
+        }
         if let Some(places) = logins.places(LoginKind::Bearer, "") {
             output::warn(&format!(
                 "the identity provider decides who can log in with OAUTHBEARER at {places}"

@@ -82,7 +82,7 @@ pub use consumer::is_valid_pattern;
 pub use consumer::pattern::{Pattern, RegexJob, RegexMatches, resolve};
 pub use context::{AppendId, Output};
 pub use event::{Cause, EventKind, GroupEvent, GroupType, MemberInfo, Trigger};
-pub use member_list::MemberList;
+pub use member_list::{AssignedPart, ListedMember, MemberList};
 pub use memory::Growth;
 pub use offsets::COPIED_EPOCH;
 pub use record::{ConsumerRecord, GroupRecord, GroupValue, MemberValue, OffsetKey, OffsetValue};

@@ -1,6 +1,5 @@
 //! Lists the members of all types of groups with their assignments, for the admin page.
 
-use millrace_net::messages::api_versions::{AssignmentReport, MemberReport};
 use millrace_net::subscription;
 use millrace_replication::Image;
 use millrace_wire::Uuid;
@@ -14,10 +13,38 @@ use crate::streams::StreamsGroup;
 /// A larger assignment of a classic member is not parsed.
 const ASSIGNMENT_BYTES_MAX: usize = 64 << 10;
 
+/// A member of a group of any type.
+#[derive(Clone, Debug, Default)]
+pub struct ListedMember {
+    /// The name of its group.
+    pub group: String,
+    /// The id that the group has given it.
+    pub member_id: String,
+    /// Its `group.instance.id`, if it is a static member.
+    pub instance_id: Option<String>,
+    /// The id of its client.
+    pub client_id: String,
+    /// The address of its client.
+    pub client_host: String,
+    /// Whether the assignment has the tasks of subtopologies instead of the partitions of topics.
+    pub has_tasks: bool,
+    /// What it owns.
+    pub assignment: Vec<AssignedPart>,
+}
+
+/// The partitions of one topic, or the tasks of one subtopology, that a member owns.
+#[derive(Clone, Debug)]
+pub struct AssignedPart {
+    /// The name of the topic or the subtopology.
+    pub name: String,
+    /// The indexes of the partitions or tasks.
+    pub indexes: Vec<i32>,
+}
+
 /// A list of members. Clients choose their number and size, so it has a limit in bytes.
 #[derive(Debug)]
 pub struct MemberList {
-    reports: Vec<MemberReport>,
+    reports: Vec<ListedMember>,
     bytes_left: usize,
 }
 
@@ -28,12 +55,12 @@ impl MemberList {
     }
 
     /// Returns the members.
-    pub fn into_reports(self) -> Vec<MemberReport> {
+    pub fn into_reports(self) -> Vec<ListedMember> {
         self.reports
     }
 
     /// Adds a group's members while the list has room, and subtracts their sizes in memory.
-    fn extend(&mut self, group: &str, mut members: impl Iterator<Item = MemberReport>) {
+    fn extend(&mut self, group: &str, mut members: impl Iterator<Item = ListedMember>) {
         while self.bytes_left > 0
             && let Some(member) = members.next()
         {
@@ -47,7 +74,7 @@ impl MemberList {
             let bytes = size_of_val(&member) + assigned.chain(texts.map(str::len)).sum::<usize>();
 
             self.bytes_left = self.bytes_left.saturating_sub(bytes);
-            self.reports.push(MemberReport { group: group.to_owned(), ..member });
+            self.reports.push(ListedMember { group: group.to_owned(), ..member });
         }
     }
 }
@@ -69,22 +96,22 @@ impl GroupCoordinator {
     }
 }
 
-fn identity(id: &str, client_id: &str, client_host: &str) -> MemberReport {
-    MemberReport {
+fn identity(id: &str, client_id: &str, client_host: &str) -> ListedMember {
+    ListedMember {
         member_id: id.to_owned(),
         instance_id: None,
         client_id: client_id.to_owned(),
         client_host: client_host.to_owned(),
-        ..MemberReport::default()
+        ..ListedMember::default()
     }
 }
 
 /// Returns `None` if the topic has been deleted.
-fn of_topic(image: &Image, topic: Uuid, indexes: Vec<i32>) -> Option<AssignmentReport> {
-    Some(AssignmentReport { name: image.topic_by_id(topic)?.name.to_string(), indexes })
+fn of_topic(image: &Image, topic: Uuid, indexes: Vec<i32>) -> Option<AssignedPart> {
+    Some(AssignedPart { name: image.topic_by_id(topic)?.name.to_string(), indexes })
 }
 
-fn classic_members(group: &Group) -> impl Iterator<Item = MemberReport> {
+fn classic_members(group: &Group) -> impl Iterator<Item = ListedMember> {
     let has_consumers = group.protocol_type.as_deref() == Some("consumer");
     group.members.values().map(move |member| {
         let topics = if has_consumers && member.assignment.len() <= ASSIGNMENT_BYTES_MAX {
@@ -93,24 +120,24 @@ fn classic_members(group: &Group) -> impl Iterator<Item = MemberReport> {
             Vec::new()
         };
 
-        MemberReport {
+        ListedMember {
             instance_id: member.instance.as_deref().map(str::to_owned),
             assignment: topics
                 .into_iter()
-                .map(|(name, indexes)| AssignmentReport { name, indexes })
+                .map(|(name, indexes)| AssignedPart { name, indexes })
                 .collect(),
             ..identity(&member.id, &member.client_id, &member.client_host)
         }
     })
 }
 
-fn consumer_members(group: &ConsumerGroup, image: &Image) -> impl Iterator<Item = MemberReport> {
+fn consumer_members(group: &ConsumerGroup, image: &Image) -> impl Iterator<Item = ListedMember> {
     group.members.values().map(|member| {
         // A member still owns the partitions that it is revoking.
         let held = member.assigned.iter().chain(&member.pending);
         let topics =
             held.filter_map(|(id, epochs)| of_topic(image, *id, epochs.keys().copied().collect()));
-        MemberReport {
+        ListedMember {
             instance_id: member.instance.clone(),
             assignment: topics.collect(),
             ..identity(&member.id, &member.client_id, &member.client_host)
@@ -118,28 +145,27 @@ fn consumer_members(group: &ConsumerGroup, image: &Image) -> impl Iterator<Item 
     })
 }
 
-fn share_members(group: &ShareGroup, image: &Image) -> impl Iterator<Item = MemberReport> {
+fn share_members(group: &ShareGroup, image: &Image) -> impl Iterator<Item = ListedMember> {
     group.stored.members.iter().map(|(id, member)| {
         let current = group.stored.currents.get(id).into_iter();
         let topics = current.flat_map(|current| &current.assigned_partitions);
         let topics =
             topics.filter_map(|topic| of_topic(image, topic.topic_id, topic.partitions.clone()));
-        MemberReport {
+        ListedMember {
             assignment: topics.collect(),
             ..identity(id, &member.client_id, &member.client_host)
         }
     })
 }
 
-fn streams_members(group: &StreamsGroup) -> impl Iterator<Item = MemberReport> {
+fn streams_members(group: &StreamsGroup) -> impl Iterator<Item = ListedMember> {
     group.stored.members.iter().map(|(id, member)| {
         let current = group.stored.currents.get(id).into_iter();
-        let tasks =
-            current.flat_map(|current| &current.active_tasks).map(|tasks| AssignmentReport {
-                name: tasks.subtopology_id.clone(),
-                indexes: tasks.partitions.clone(),
-            });
-        MemberReport {
+        let tasks = current.flat_map(|current| &current.active_tasks).map(|tasks| AssignedPart {
+            name: tasks.subtopology_id.clone(),
+            indexes: tasks.partitions.clone(),
+        });
+        ListedMember {
             instance_id: member.instance_id.clone(),
             has_tasks: true,
             assignment: tasks.collect(),

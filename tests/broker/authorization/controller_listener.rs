@@ -9,6 +9,7 @@ use millrace_net::messages::describe_configs::DescribeConfigsRequest;
 use millrace_net::messages::envelope::EnvelopeRequest;
 use millrace_net::messages::fetch_snapshot::FetchSnapshotRequest;
 use millrace_requests as requests;
+use millrace_status::protocol::{ReportKind, StatusRequest};
 use tempfile::TempDir;
 
 use super::access::{AUTHORIZER, LOGIN, responds};
@@ -79,10 +80,8 @@ fn an_anonymous_peer_can_neither_administer_nor_read_a_single_node() {
             client_software_version: "1".to_owned(),
             ..Default::default()
         };
-        for report in [
-            ApiVersionsRequest { wants_health: true, ..greeting() },
-            ApiVersionsRequest { wants_details: true, ..greeting() },
-        ] {
+        for kind in ReportKind::ALL {
+            let report = StatusRequest::new(kind).within(greeting());
             assert_eq!(connect().request(&report, 3).unwrap().error_code, CLUSTER_DENIED);
         }
 

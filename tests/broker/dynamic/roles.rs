@@ -8,6 +8,7 @@ use millrace_net::messages::metadata::{
 };
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use millrace_requests as requests;
+use millrace_status::protocol::{ReportKind, StatusRequest};
 
 use crate::support::{Broker, Connection, Resource, fetch_request, reserve_address, wait_until};
 
@@ -24,12 +25,13 @@ fn max_connections(connection: &mut Connection, node: &str) -> Option<String> {
 
 /// Returns the findings of the node's failover checks, one per line.
 fn failover_findings(connection: &mut Connection) -> String {
-    let request = ApiVersionsRequest {
-        client_software_name: "millrace-failover-check".to_owned(),
+    let greeting = ApiVersionsRequest {
+        client_software_name: "test".to_owned(),
         client_software_version: "1".to_owned(),
         ..Default::default()
     };
-    let findings = connection.request(&request, 3).unwrap().report.findings;
+    let request = StatusRequest::new(ReportKind::Failover).within(greeting);
+    let findings = connection.request(&request, 3).unwrap().report.unwrap_or_default().findings;
     findings.into_iter().map(|finding| finding.summary + "\n").collect()
 }
 

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use millrace_config::LogDir;
 use millrace_io::{Completion, Mono, Op, ShardId};
-use millrace_net::messages::api_versions::FindingReport;
 use millrace_shard::metrics::counters::Counters;
-use millrace_shard::metrics::report::ReportKind;
+use millrace_shard::metrics::report;
 use millrace_shard::setup::Setup;
 use millrace_shard::shared::descriptors::Descriptors;
 use millrace_shard::{DiskSpace, MessageBatch, Shard};
+use millrace_status::protocol::ReportKind;
+use millrace_status::report::FindingReport;
 use millrace_world::{Next, Rng, World, WorldConfig};
 
 use crate::compression::Monitor;
@@ -390,7 +391,7 @@ impl Machine {
         let mut setup = Setup::clone(&self.shards[0].setup());
         let counters = self.shards.iter().map(|shard| Arc::new(shard.counters().into()));
         setup.shared.shard_counters = counters.collect();
-        ReportKind::Health.build(&setup).findings
+        report::build(&setup, ReportKind::Health, &[]).findings
     }
 
     /// Returns the sum of a metric over all shards.

@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use millrace_host::{Disk, Host};
-use millrace_net::messages::api_versions::HostCheckReport;
+use millrace_status::report::HostCheckReport;
 
 use crate::finding::Finding;
 use crate::probe::Probe;

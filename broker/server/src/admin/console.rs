@@ -12,12 +12,13 @@ mod problems;
 mod query;
 mod snapshot;
 mod summary;
+mod view;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use millrace_shard::metrics::report::ReportKind;
 use millrace_shard::setup::Setup;
+use millrace_status::protocol::ReportKind;
 use millrace_text::escapes::printable_json;
 
 use self::failover::{FailoverRounds, Round};

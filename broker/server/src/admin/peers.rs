@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 use millrace_client::{Client, Connection, Error};
 use millrace_config::membership::host_and_port;
 use millrace_config::{View, drill};
-use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport, ReplicaReport};
+use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_replication::BrokerId;
 use millrace_shard::greeting;
 use millrace_shard::metrics::cluster::ClusterView;
-use millrace_shard::metrics::report::ReportKind;
 use millrace_shard::metrics::topics::find_replica;
 use millrace_shard::setup::Setup;
+use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::report::{NodeReport, ReplicaReport};
 use millrace_wire::Uuid;
 
 /// How long a result is reused.
@@ -183,14 +184,9 @@ fn call(
     client: &mut Option<Client>,
 ) -> Outcome {
     // The ids make a node refuse the request if it has taken over the address of another.
-    let request = ApiVersionsRequest {
-        cluster_id: Some(view.id.to_string()),
-        node_id: id.0,
-        wants_report: kind == ReportKind::Figures,
-        wants_health: kind == ReportKind::Health,
-        wants_details: kind == ReportKind::Details,
-        ..greeting()
-    };
+    let greeting =
+        ApiVersionsRequest { cluster_id: Some(view.id.to_string()), node_id: id.0, ..greeting() };
+    let request = StatusRequest::new(kind).within(greeting);
 
     let response = match client.as_mut().map(|client| client.call(&request)) {
         Some(Ok(response)) => response,
@@ -200,10 +196,10 @@ fn call(
 
     Error::check("it refused the request", response.error_code, None)
         .map_err(|error| Missing::Unreported(error.to_string()))?;
-    if response.report.release.is_empty() {
-        return Err(Missing::Unreported("it runs Apache Kafka or an older version".to_owned()));
+    match response.report {
+        Some(report) => Ok(Arc::new(report)),
+        None => Err(Missing::Unreported("it runs Apache Kafka or an older version".to_owned())),
     }
-    Ok(Arc::new(response.report))
 }
 
 pub(super) fn connect(setup: &Setup, view: &ClusterView, id: BrokerId) -> Result<Client, Missing> {

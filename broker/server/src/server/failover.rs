@@ -19,15 +19,15 @@ use std::{io, thread};
 
 use millrace_client::Security;
 use millrace_config::{BrokerConfig, PeerConfig, Statics, shared_defaults};
-use millrace_net::messages::api_versions::FindingReport;
 use millrace_replication::Image;
 use millrace_shard::listener_tls::replacement::{NodeUse, ReplacementError, ReplacementRules};
 use millrace_shard::listener_tls::{ListenerTls, StoreFiles};
+use millrace_shard::metrics::report;
 use millrace_shard::settings::{common, topic_config};
 use millrace_shard::setup::Setup;
 use millrace_shard::shared::failover::{self, FailoverJob, PeerIdentity, QUEUED_MAX};
-use millrace_status::AnyCheck;
-use millrace_status::failover::FailoverCheck;
+use millrace_status::Check;
+use millrace_status::report::{FailoverReport, FindingReport, NodeReport, PeerReport};
 use millrace_uring::sys;
 
 use self::admission::Admission;
@@ -79,16 +79,16 @@ impl Checker {
     fn serve(&self, queue: &Receiver<Arc<FailoverJob>>) {
         for first in queue {
             let others: Vec<_> = queue.try_iter().take(QUEUED_MAX).collect();
-            let findings = self.check(&others.last().unwrap_or(&first).image);
+            let report = self.check(&others.last().unwrap_or(&first).image);
             for job in others.iter().chain([&first]) {
-                job.findings.get_or_init(|| findings.clone());
+                job.report.get_or_init(|| report.clone());
             }
 
             thread::sleep(PAUSE);
         }
     }
 
-    fn check(&self, image: &Image) -> Vec<FindingReport> {
+    fn check(&self, image: &Image) -> NodeReport {
         let directories = self.directories.start(&self.setup);
         let targets = connections::targets(&self.setup, image);
         let listeners: BTreeSet<_> = targets.iter().map(|target| &*target.listener).collect();
@@ -96,7 +96,7 @@ impl Checker {
 
         let stored = self.stored_config(&listeners);
         if let Err(error) = &stored {
-            findings.push(finding(FailoverCheck::RestartWouldFail, error));
+            findings.push(finding(Check::RestartWouldFail, error));
         }
 
         let mut attempts = Vec::new();
@@ -117,15 +117,13 @@ impl Checker {
         for (target, current, next) in attempts {
             let current = current.map(Attempt::wait);
             let failure = match (&current, next.map(Attempt::wait)) {
-                (Some(Err(error)), _) => {
-                    Some((FailoverCheck::NewConnectionFails, error.to_string()))
-                }
-                (_, Some(Err(error))) => Some((FailoverCheck::RestartWouldFail, error.to_string())),
+                (Some(Err(error)), _) => Some((Check::NewConnectionFails, error.to_string())),
+                (_, Some(Err(error))) => Some((Check::RestartWouldFail, error.to_string())),
                 (Some(Ok(current)), Some(Ok(next)))
                     if (current.access, next.access)
                         == (Access::Confirmed, Access::Unconfirmed) =>
                 {
-                    Some((FailoverCheck::RestartWouldFail, DialError::NotANode.to_string()))
+                    Some((Check::RestartWouldFail, DialError::NotANode.to_string()))
                 }
                 _ => None,
             };
@@ -146,7 +144,14 @@ impl Checker {
         findings.extend(clients::check_issuers(&self.setup, &peers));
         findings.extend(directories.wait());
         findings.extend(self.check_settings(image, &peers));
-        findings
+
+        let lacks_settings =
+            |id| peers.get(&id).is_some_and(|reached: &Reached| reached.report.is_none());
+        let failover = FailoverReport {
+            partition_count: image.topics().map(|topic| topic.partition_count() as i64).sum(),
+            lacks_peer_settings: image.live_brokers().any(|broker| lacks_settings(broker.id.0)),
+        };
+        NodeReport { findings, failover: Some(failover), ..report::empty(&self.setup) }
     }
 
     /// Reports the nodes that this one admits now, and would refuse with the stored configuration.
@@ -162,13 +167,14 @@ impl Checker {
 
         let mut findings = Vec::new();
         for (id, reached) in peers {
-            for peer in PeerIdentity::all_in(&reached.settings) {
+            let identities = reached.report.iter().flat_map(|report| &report.identities);
+            for peer in identities.filter_map(PeerIdentity::from_report) {
                 if let Err(refusal) = running.check_change(&restarted, &peer, reached.ip) {
                     let PeerIdentity { principal, listener, .. } = peer;
                     let summary = format!(
                         "it would refuse node {id} ({principal}) at listener {listener}: {refusal}"
                     );
-                    findings.push(finding(FailoverCheck::RestartWouldFail, summary));
+                    findings.push(finding(Check::RestartWouldFail, summary));
                 }
             }
         }
@@ -192,21 +198,21 @@ impl Checker {
         // Every broker derives the same disagreements from the metadata.
         if brokers.first() == Some(&setup.node_id) {
             let disagreements = shared_defaults::disagreements(&view).into_iter();
-            findings.extend(
-                disagreements.map(|summary| finding(FailoverCheck::SettingsDiffer, summary)),
-            );
+            findings.extend(disagreements.map(|summary| finding(Check::SettingsDiffer, summary)));
         }
 
         // All brokers compare themselves with the first, so that a difference is reported only once.
-        let first =
-            peers.iter().find(|(id, reached)| brokers.contains(id) && !reached.settings.is_empty());
-        if let Some((&id, reached)) = first.filter(|(id, _)| **id < setup.node_id) {
-            let cluster_id = Arc::clone(&connections::cluster_view(setup).id);
-            let own =
-                [common::values(setup, &view), common::digests(setup, &view, &cluster_id)].concat();
-            let differences = common::differences(&own, &reached.settings, id).into_iter();
-            findings
-                .extend(differences.map(|summary| finding(FailoverCheck::SettingsDiffer, summary)));
+        let mut reports =
+            peers.iter().filter_map(|(id, reached)| Some((*id, reached.report.as_ref()?)));
+        let first = reports.find(|(id, _)| brokers.contains(id));
+        if let Some((id, other)) = first.filter(|(id, _)| *id < setup.node_id) {
+            let own = PeerReport {
+                settings: common::values(setup, &view),
+                digests: common::digests(setup, &view, &connections::cluster_view(setup).id),
+                ..PeerReport::default()
+            };
+            let differences = common::differences(&own, other, id).into_iter();
+            findings.extend(differences.map(|summary| finding(Check::SettingsDiffer, summary)));
         }
         findings
     }
@@ -216,8 +222,7 @@ impl Checker {
         let changed = self.setup.tls_listeners().filter(|(_, tls)| !has_loaded_files(tls));
         let names: BTreeSet<_> = changed.map(|(name, _)| name).collect();
 
-        let report =
-            |name| finding(FailoverCheck::CertificateNotLoaded, format!("listener {name}"));
+        let report = |name| finding(Check::CertificateNotLoaded, format!("listener {name}"));
         names.into_iter().map(report).collect()
     }
 
@@ -273,10 +278,6 @@ fn has_loaded_files(tls: &ListenerTls) -> bool {
     StoreFiles::read(&tls.config(), keystores::read).is_ok_and(|files| tls.has_files(&files))
 }
 
-fn finding(check: impl Into<AnyCheck>, summary: impl ToString) -> FindingReport {
-    FindingReport {
-        check: check.into().name().to_owned(),
-        summary: summary.to_string(),
-        partitions: Vec::new(),
-    }
+fn finding(check: Check, summary: impl ToString) -> FindingReport {
+    FindingReport::new(check, summary.to_string())
 }

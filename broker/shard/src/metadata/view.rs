@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use millrace_io::ShardId;
-use millrace_net::messages::api_versions::LogDirReport;
 use millrace_quorum::{Quorum, RoleName};
 use millrace_replication::BrokerId;
 use millrace_replication::control::read_kraft_voters;
 use millrace_status::forecast::DiskHistory;
+use millrace_status::report::LogDirReport;
 use millrace_wire::Uuid;
 
 use crate::context::Context;
@@ -69,8 +69,9 @@ impl MetadataMut<'_> {
         };
 
         let voters = quorum.voters();
-        let reachable =
-            voters.all.iter().filter(|voter| reaches(voter.id, voter.directory_id)).count();
+        let unreachable = voters.all.iter().filter(|voter| !reaches(voter.id, voter.directory_id));
+        view.unreachable_voters = unreachable.map(|voter| voter.id).collect();
+        let reachable = voters.all.len() - view.unreachable_voters.len();
         // After each failed election, a node follows its last leader again, even a dead one.
         let is_following = quorum.role() == RoleName::Follower
             && (voters.all.is_empty() || reachable >= voters.majority());

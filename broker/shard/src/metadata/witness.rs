@@ -34,10 +34,12 @@ enum Check {
 impl Check {
     fn send(self, cx: &mut Context, network: &mut Network, broker: BrokerId) {
         let padding_bytes = match self {
+            // Version 8395131f recognizes a witness only by its padding.
             Self::Small => 1,
             Self::Large => 1_500,
         };
-        let request = ApiVersionsRequest { padding: " ".repeat(padding_bytes), ..greeting() };
+        let padding = " ".repeat(padding_bytes);
+        let request = ApiVersionsRequest { padding, is_witness: true, ..greeting() };
         let channel = Channel::Witness(broker);
         network.send_request(cx, channel, &request, TAGGED_VERSION, self as u64, REDIAL_MS);
     }

@@ -1,11 +1,13 @@
 //! What one node knows about its cluster. Shard 0 publishes it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use millrace_net::messages::api_versions::LogDirReport;
 use millrace_replication::control::Voter;
 use millrace_replication::{BrokerId, Image};
 use millrace_status::forecast::Forecast;
+use millrace_status::report::LogDirReport;
+
+use crate::metrics::outlook::Outlook;
 
 /// The cluster as this node sees it.
 #[derive(Clone, Debug, Default)]
@@ -22,10 +24,14 @@ pub struct ClusterView {
     pub voters: Vec<Voter>,
     /// The number of voters that this node reaches, including itself, if it probes them.
     pub voters_reachable: Option<usize>,
+    /// The voters that those probes do not reach.
+    pub unreachable_voters: Vec<BrokerId>,
     /// The number of metadata records that the slowest voter lacks, if this node leads.
     pub voter_lag: Option<i64>,
     /// This node's log directories. The sizes of an offline one are -1.
     pub log_dirs: Vec<LogDirReport>,
     /// The forecast of each log directory, if its disk is filling.
     pub disk_forecasts: Vec<Option<Forecast>>,
+    /// How long the topics are kept. The first report that needs this computes it.
+    pub outlook: OnceLock<Outlook>,
 }

@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use millrace_groups::GroupType;
+use millrace_groups::{GroupType, ListedMember};
 use millrace_net::ApiKey;
-use millrace_net::messages::api_versions::{DirMoveReport, MemberReport};
+use millrace_status::report::DirMoveReport;
 
 use crate::metrics::backpressure::Resource;
 use crate::metrics::cluster::ClusterView;
@@ -24,9 +24,9 @@ use crate::metrics::producer_ids::NewProducerIds;
 use crate::metrics::published::Published;
 use crate::metrics::quota_use::QuotaUse;
 use crate::metrics::rejected::Rejections;
-use crate::metrics::savings::{Savings, StageBytes};
 use crate::metrics::slow_followers::SlowStatus;
 use crate::metrics::slowest::Slowest;
+use crate::metrics::storage::{Savings, StageBytes};
 use crate::metrics::topics::TopicTally;
 
 /// The value of a gauge for which no upper bound is known. `/metrics` shows it as `+Inf`.
@@ -143,7 +143,7 @@ macro_rules! counters {
             /// The lag of the groups that this shard coordinates.
             pub group_lags: Published<GroupLags>,
             /// The members of those groups.
-            pub group_members: Published<Vec<MemberReport>>,
+            pub group_members: Published<Vec<ListedMember>>,
             /// The recent rejections of produced batches.
             pub(crate) rejected: Published<Rejections>,
             /// The topics that Metadata responses have recently refused.

@@ -2,9 +2,11 @@
 
 use millrace_config::Source;
 use millrace_config::describe::{SettingDescription, describe_broker};
+use millrace_groups::{AssignedPart, ListedMember};
 use millrace_logging::{RecentEvent, recent_events};
-use millrace_net::messages::api_versions::{
-    BalancerFigure, MirrorReport, MirroredPartitionReport, NodeReport, SettingReport,
+use millrace_status::report::{
+    AssignmentReport, BalancerFigure, MemberReport, MirrorReport, MirroredPartitionReport,
+    NodeReport, SettingReport,
 };
 use millrace_text::redact;
 use millrace_wire::Uuid;
@@ -20,21 +22,27 @@ pub const DEFAULT_SOURCE: &str = "default";
 /// A longer value or error is shortened.
 const TEXT_BYTES_MAX: usize = 2_000;
 
-/// Returns the node's settings, mirrors and recent log events.
-pub fn report(setup: &Setup, shards: &[&Counters]) -> NodeReport {
+pub(super) fn add(report: &mut NodeReport, setup: &Setup, shards: &[&Counters]) {
     let cluster = shards.first().map_or_default(|shard| shard.cluster.read());
     let settings = describe_broker(&topic_config::view(setup, &cluster.image), None);
     let mirrors = shards.iter().flat_map(|shard| shard.mirrors.read().to_vec());
     let events: Value = recent_events().iter().map(RecentEvent::to_json).collect();
+    let members = shards.iter().flat_map(|shard| shard.group_members.read().to_vec());
 
-    NodeReport {
-        settings: settings.iter().map(setting).collect(),
-        members: shards.iter().flat_map(|shard| shard.group_members.read().to_vec()).collect(),
-        mirrors: mirrors.map(|progress| mirror(&progress)).collect(),
-        balancer: shards.first().copied().map_or_default(balancer),
-        events: events.to_string().into(),
-        ..NodeReport::default()
-    }
+    report.settings = settings.iter().map(setting).collect();
+    report.members = members.map(member).collect();
+    report.mirrors = mirrors.map(|progress| mirror(&progress)).collect();
+    report.balancer = shards.first().copied().map_or_default(balancer);
+    report.events = events.to_string().into();
+}
+
+fn member(member: ListedMember) -> MemberReport {
+    let ListedMember { group, member_id, instance_id, client_id, client_host, has_tasks, .. } =
+        member;
+    let parts = member.assignment.into_iter();
+    let assignment =
+        parts.map(|AssignedPart { name, indexes }| AssignmentReport { name, indexes }).collect();
+    MemberReport { group, member_id, instance_id, client_id, client_host, has_tasks, assignment }
 }
 
 /// Describes a setting without secrets. Unlike DescribeConfigs, this also hides those in URLs.

@@ -1,12 +1,11 @@
-//! Reports which disks limit the retention of each topic, and which lack room for copies or background work.
+//! Reports which disks lack room for copies or background work.
 
 use std::collections::BTreeMap;
 
 use millrace_engine::Shortfall;
-use millrace_net::messages::api_versions::{AffectedPartition, BalancerFigure, FindingReport};
 use millrace_replication::Image;
-use millrace_status::disks::DiskLimit;
-use millrace_status::node::NodeCheck;
+use millrace_status::Check;
+use millrace_status::report::{AffectedPartition, FindingReport};
 use millrace_wire::{PartitionId, Uuid};
 
 use crate::metrics::counters::Counters;
@@ -40,23 +39,7 @@ pub(crate) struct WaitingJob {
     pub shortfall: Shortfall,
 }
 
-/// Returns a figure for each topic and each disk that may move its start.
-pub(super) fn figures(setup: &Setup, shards: &[&Counters]) -> Vec<BalancerFigure> {
-    let view = shards.first().map_or_default(|shard| shard.cluster.read());
-
-    let mut figures = Vec::new();
-    for (index, dir) in setup.log_dirs.iter().enumerate() {
-        let (topics, used_permille) =
-            setup.shared.limits.disks.with(index, |disk| (disk.topics.clone(), disk.used_permille));
-        for topic in topics.into_iter().filter_map(|id| view.image.topic_by_id(id)) {
-            let name = DiskLimit::figure_name(&topic.name, &dir.name);
-            figures.push(BalancerFigure { name, value: used_permille as i64 });
-        }
-    }
-    figures
-}
-
-pub(crate) fn findings(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
+pub(super) fn findings(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
     let view = shards.first().map_or_default(|shard| shard.cluster.read());
     let image = &view.image;
     [copies(setup, image, shards), jobs(setup, image, shards), originals(setup, image)].concat()
@@ -77,7 +60,7 @@ fn jobs(setup: &Setup, image: &Image, shards: &[&Counters]) -> Vec<FindingReport
         let largest =
             jobs.iter().map(|job| job.shortfall).max_by_key(|short| short.needed_bytes)?;
         Some(FindingReport {
-            check: NodeCheck::WorkAwaitsRoom.name().to_owned(),
+            check: Check::WorkAwaitsRoom.name().to_owned(),
             summary: format!(
                 "no room in {} for a {work}, which needs {} MB and may use {} MB",
                 setup.log_dirs[dir].name,
@@ -96,7 +79,7 @@ fn originals(setup: &Setup, image: &Image) -> Vec<FindingReport> {
     let findings = setup.shared.limits.savings.own().into_iter().filter_map(|disk| {
         let bytes = disk.excess(&is_plain)?;
         Some(FindingReport {
-            check: NodeCheck::OriginalsExceedDisk.name().to_owned(),
+            check: Check::OriginalsExceedDisk.name().to_owned(),
             summary: format!(
                 "compressed segments in {} whose originals take {} MB more, with room for {} MB",
                 disk.dir,
@@ -134,7 +117,7 @@ fn copies(setup: &Setup, image: &Image, shards: &[&Counters]) -> Vec<FindingRepo
             index: copy.id.index,
         };
         Some(FindingReport {
-            check: NodeCheck::CopyAwaitsRoom.name().to_owned(),
+            check: Check::CopyAwaitsRoom.name().to_owned(),
             summary: format!(
                 "no room in {} for about {} MB of topic {topic}{advice}",
                 setup.log_dirs[disk].name,

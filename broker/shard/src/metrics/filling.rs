@@ -2,8 +2,8 @@
 
 use millrace_config::setting;
 use millrace_engine::{DiskUsage, LogConfig};
-use millrace_net::messages::api_versions::ReplicaReport;
 use millrace_status::forecast::{Forecast, HORIZON_S};
+use millrace_status::report::ReplicaReport;
 use millrace_wire::PartitionId;
 
 use crate::metrics::cluster::ClusterView;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_config::security::unauthenticated_listeners;
 use millrace_mirror::protocol::Stage;
-use millrace_net::messages::api_versions::{AffectedPartition, FindingReport};
 use millrace_replication::controller::is_internal_topic;
 use millrace_status::Check;
+use millrace_status::report::{AffectedPartition, FindingReport};
 use millrace_status::rules::{self, HotShard};
 use millrace_wire::{PartitionId, Uuid};
 
@@ -19,7 +19,7 @@ use crate::setup::Setup;
 
 type Gauge = fn(&Counters) -> &Counter;
 
-/// The gauges that are zero on a healthy node. Older nodes send only the texts, so those must stay.
+/// The gauges that are zero on a healthy node.
 const FAULTS: &[(Check, Gauge, &str)] = &[
     (Check::LogDirOffline, |shard| &shard.log_dirs_offline, "offline log directories"),
     (Check::DiskStalled, |shard| &shard.log_dirs_stalled, "stalled disks"),
@@ -47,11 +47,6 @@ const FAULTS: &[(Check, Gauge, &str)] = &[
         Check::CompactionFailed,
         |shard| &shard.compaction_uncleanable_partitions,
         "failed compactions",
-    ),
-    (
-        Check::UnderMinIsr,
-        |shard| &shard.partitions_under_min_isr,
-        "partitions that reject acks=all",
     ),
     (
         Check::ClusterReplaced,
@@ -92,19 +87,6 @@ pub struct ReplicaFault {
     pub index: i32,
 }
 
-/// Returns the check and a summary for each gauge that is above zero.
-pub(super) fn faults(shards: &[&Counters]) -> impl Iterator<Item = (Check, String)> {
-    FAULTS.iter().filter_map(|(check, gauge, text)| {
-        let count: u64 = shards.iter().map(|shard| gauge(shard).get()).sum();
-        (count > 0).then(|| (*check, format!("{text} ({count})")))
-    })
-}
-
-/// Returns the check of a fault that an older node has reported as text.
-pub fn check_of_fault(summary: &str) -> Option<Check> {
-    FAULTS.iter().find(|(.., text)| summary.starts_with(text)).map(|(check, ..)| *check)
-}
-
 /// Returns this node's problems.
 pub fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
     let view = shards.first().map_or_default(|shard| shard.cluster.read());
@@ -114,12 +96,17 @@ pub fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
 
     let mut findings = Vec::new();
     let mut affected = faulty_partitions(shards);
-    // The readers of a report find the partitions with too small an ISR in the metadata.
-    for (check, summary) in faults(shards).filter(|(check, _)| *check != Check::UnderMinIsr) {
+    for (check, gauge, text) in FAULTS {
+        let count: u64 = shards.iter().map(|shard| gauge(shard).get()).sum();
+        if count == 0 {
+            continue;
+        }
+
         let mut partitions: Vec<_> =
-            affected.remove(&check).into_iter().flatten().filter_map(named).collect();
+            affected.remove(check).into_iter().flatten().filter_map(named).collect();
         partitions.sort_by_key(|partition| is_internal_topic(&partition.topic));
-        findings.push(FindingReport { check: check.name().to_owned(), summary, partitions });
+        let finding = FindingReport::new(*check, format!("{text} ({count})"));
+        findings.push(FindingReport { partitions, ..finding });
     }
 
     let loads: Vec<_> = shards.iter().map(|shard| shard.cpu_permille.get()).collect();
@@ -142,14 +129,12 @@ pub fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
         (RejectionKind::Handshake, Check::LoginsFailing),
     ] {
         for summary in rejected::summaries(shards, kind) {
-            let check = check.name().to_owned();
-            findings.push(FindingReport { check, summary, partitions: Vec::new() });
+            findings.push(FindingReport::new(check, summary));
         }
     }
 
     for summary in producer_ids::summaries(shards) {
-        let check = Check::ProducerChurn.name().to_owned();
-        findings.push(FindingReport { check, summary, partitions: Vec::new() });
+        findings.push(FindingReport::new(Check::ProducerChurn, summary));
     }
     findings
 }
@@ -163,11 +148,7 @@ pub(super) fn risks(setup: &Setup, shards: &[&Counters]) -> Vec<FindingReport> {
     let open = unauthenticated_listeners(&topic_config::view(setup, &view.image), listeners);
     let disks = filling::disks(setup, &view, shards);
 
-    let finding = |check: Check, summary| FindingReport {
-        check: check.name().to_owned(),
-        summary,
-        partitions: Vec::new(),
-    };
+    let finding = FindingReport::new;
     let open = open.map(|summary| finding(Check::UnauthenticatedListener, summary));
     let clock = setup.shared.limits.clocks.time().problem();
     let clock = clock.map(|summary| finding(Check::ClockSkewed, summary));
@@ -220,7 +201,7 @@ fn busiest_partitions(shards: &[&Counters], owner: usize) -> Vec<PartitionId> {
 mod tests {
     use std::sync::Arc;
 
-    use millrace_net::messages::api_versions::ReplicaReport;
+    use millrace_status::report::ReplicaReport;
 
     use super::*;
     use crate::metrics::topics::{TopicShare, TopicTally};

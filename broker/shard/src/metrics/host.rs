@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use millrace_host::{Host, Process};
 use millrace_host_checks::{LocatedFinding, check_directories};
-use millrace_net::messages::api_versions::HostReport;
+use millrace_status::report::HostReport;
 
 use crate::setup::Setup;
 

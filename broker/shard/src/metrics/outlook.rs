@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use millrace_config::setting;
 use millrace_engine::DiskUsage;
-use millrace_net::messages::api_versions::BalancerFigure;
 use millrace_replication::controller::is_internal_topic;
 use millrace_status::storage::Limit;
 use millrace_wire::{PartitionId, Uuid};
@@ -21,6 +20,9 @@ const HORIZON_S: u64 = 100 * 365 * 24 * HOUR_S;
 
 /// The original bytes per hour of those replicas of a shard that have recently grown.
 pub(crate) type GrowthRates = BTreeMap<PartitionId, u64>;
+
+/// The limit that decides how long each topic is kept on this node, after its time in seconds.
+pub(crate) type Outlook = BTreeMap<Uuid, (u64, Limit)>;
 
 /// The replicas of one topic on one disk. The sizes are bytes on the disk.
 #[derive(Clone, Copy, Debug, Default)]
@@ -150,14 +152,13 @@ fn demands(
     disks
 }
 
-/// Returns a figure for each topic and limit that decides on one of the node's disks.
-pub(super) fn figures(setup: &Setup, shards: &[&Counters]) -> Vec<BalancerFigure> {
-    let view = shards.first().map_or_default(|shard| shard.cluster.read());
+/// Returns the most urgent limit of each topic on any of the node's disks.
+pub(super) fn of_topics(setup: &Setup, view: &ClusterView, shards: &[&Counters]) -> Outlook {
     let settings = topic_config::view(setup, &view.image);
     let percent = settings.unsigned(setting!("millrace.retention.disk.percent"));
 
-    let mut by_name = BTreeMap::new();
-    for (dir, topics) in demands(setup, &view, shards) {
+    let mut outlook = Outlook::new();
+    for (dir, topics) in demands(setup, view, shards) {
         let space = view.log_dirs.get(dir);
         let usage = DiskUsage {
             total_bytes: space.and_then(|dir| u64::try_from(dir.size).ok()).unwrap_or(0),
@@ -172,17 +173,14 @@ pub(super) fn figures(setup: &Setup, shards: &[&Counters]) -> Vec<BalancerFigure
                 && let Some(topic) = view.image.topic_by_id(*id)
                 && !is_internal_topic(&topic.name)
             {
-                let least = by_name.entry(limit.figure_name(&topic.name)).or_insert(seconds);
-                *least = seconds.min(*least);
+                let first = outlook.entry(*id).or_insert((seconds, limit));
+                if limit.urgency(seconds) < first.1.urgency(first.0) {
+                    *first = (seconds, limit);
+                }
             }
         }
     }
-
-    let figure = |(name, seconds): (String, u64)| BalancerFigure {
-        name,
-        value: i64::try_from(seconds).unwrap_or(i64::MAX),
-    };
-    by_name.into_iter().map(figure).collect()
+    outlook
 }
 
 #[cfg(test)]

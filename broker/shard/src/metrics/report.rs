@@ -1,110 +1,73 @@
-//! Builds the reports of this node for `doctor` and for the admin page of any node (decision 24).
+//! Builds the reports of this node for `doctor` and for the admin page of any node (decisions 24 and 43).
 //!
 //! It reads only what the shards and the kernel have published, and never runs on a shard's thread.
 
 use std::collections::BTreeMap;
 
-use millrace_net::messages::api_versions::{
-    ApiVersionsRequest, CommitReport, GroupLagReport, NodeReport, TopicReport,
-};
+use millrace_status::protocol::ReportKind;
+use millrace_status::report::{CommitReport, GroupLagReport, NodeReport, TopicReport};
 
 use crate::metrics::counters::Counters;
 use crate::metrics::group_lag::GroupLag;
 use crate::metrics::topics::TopicShare;
-use crate::metrics::{details, disks, findings, host, outlook, savings, usage};
+use crate::metrics::{details, disks, findings, host, storage, usage};
 use crate::setup::Setup;
 
-/// Selects the contents of a report.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReportKind {
-    /// The node's problems, what its compressed segments save, and how full its disks are.
-    Health,
-    /// Its problems, and the figures of its disks, replicas and groups.
-    #[default]
-    Figures,
-    /// Its settings, group members, mirrors and recent events, which only some views need.
-    Details,
-    /// The results of the tuner's checks of its host.
-    Host,
-    /// The counters from which `tune bottleneck` computes the use of its resources.
-    Usage,
-}
-
-impl ReportKind {
-    /// Returns the report that a request asks for.
-    pub const fn requested_by(request: &ApiVersionsRequest) -> Option<Self> {
-        if request.wants_report {
-            Some(Self::Figures)
-        } else if request.wants_health {
-            Some(Self::Health)
-        } else if request.wants_details {
-            Some(Self::Details)
-        } else if request.wants_host {
-            Some(Self::Host)
-        } else if request.wants_usage {
-            Some(Self::Usage)
-        } else {
-            None
-        }
-    }
-
-    /// Returns this node's report. Topics are sorted by id, and their replicas by index.
-    pub fn build(self, setup: &Setup) -> NodeReport {
-        let shards: Vec<&Counters> =
-            setup.shared.shard_counters.iter().filter_map(|shard| Some(&**shard.get()?)).collect();
-        let contents = match self {
-            Self::Health => health(setup, &shards),
-            Self::Figures => figures(setup, &shards),
-            Self::Details => details::report(setup, &shards),
-            Self::Host | Self::Usage if !host::is_real() => NodeReport::default(),
-            Self::Host => NodeReport { host: host::report(setup), ..NodeReport::default() },
-            Self::Usage => {
-                NodeReport { usage: usage::report(setup, &shards), ..NodeReport::default() }
-            }
-        };
-        NodeReport {
-            release: env!("CARGO_PKG_VERSION").to_owned(),
-            node_id: setup.node_id,
-            ..contents
-        }
-    }
-}
-
-fn health(setup: &Setup, shards: &[&Counters]) -> NodeReport {
-    let serving: u64 = shards.iter().map(|shard| shard.serving.get()).sum();
-    let expiry_ms = setup.certificate_expiries().values().map(|expiry| expiry.0).min();
-
-    let mut figures =
-        [savings::figures(shards), disks::figures(setup, shards), outlook::figures(setup, shards)]
-            .concat();
-    figures.sort_by(|a, b| a.name.cmp(&b.name));
-    let findings = [
-        findings::of_node(shards),
-        super::slow_followers::findings(shards),
-        disks::findings(setup, shards),
-        findings::risks(setup, shards),
-    ];
-
+/// Returns a report that only identifies this node.
+pub fn empty(setup: &Setup) -> NodeReport {
     NodeReport {
-        is_serving: serving == u64::from(setup.shards),
-        certificate_expiry_ms: expiry_ms.unwrap_or(-1),
-        faults: findings::faults(shards).map(|(_, summary)| summary).collect(),
-        findings: findings.concat(),
-        balancer: figures,
+        release: env!("CARGO_PKG_VERSION").to_owned(),
+        node_id: setup.node_id,
         ..NodeReport::default()
     }
 }
 
-fn figures(setup: &Setup, shards: &[&Counters]) -> NodeReport {
-    let lags: Vec<_> = shards.iter().map(|shard| shard.group_lags.read()).collect();
-    NodeReport {
-        log_dirs: shards.first().map_or_default(|shard| shard.cluster.read().log_dirs.clone()),
-        topics: topics(shards),
-        groups: lags.iter().flat_map(|lags| &lags.groups).map(group).collect(),
-        has_more_groups: lags.iter().any(|lags| lags.omitted > 0),
-        dir_moves: shards.iter().flat_map(|shard| shard.dir_moves.read().to_vec()).collect(),
-        ..health(setup, shards)
+/// Returns this node's report. Topics are sorted by id, and their replicas by index. Only a report
+/// of storage reads `topics`.
+pub fn build(setup: &Setup, kind: ReportKind, topics: &[String]) -> NodeReport {
+    let shards: Vec<&Counters> =
+        setup.shared.shard_counters.iter().filter_map(|shard| Some(&**shard.get()?)).collect();
+
+    let mut report = empty(setup);
+    match kind {
+        ReportKind::Health => add_health(&mut report, setup, &shards),
+        ReportKind::Figures => {
+            add_health(&mut report, setup, &shards);
+            add_figures(&mut report, &shards);
+        }
+        ReportKind::Storage => report.storage = Some(storage::report(setup, &shards, Some(topics))),
+        ReportKind::Details => details::add(&mut report, setup, &shards),
+        ReportKind::Host | ReportKind::Usage if !host::is_real() => {}
+        ReportKind::Host => report.host = host::report(setup),
+        ReportKind::Usage => report.usage = usage::report(setup, &shards),
+        ReportKind::Failover | ReportKind::Peer | ReportKind::Logins => {
+            debug_assert!(false, "{kind:?} is not built from published values");
+        }
     }
+    report
+}
+
+fn add_health(report: &mut NodeReport, setup: &Setup, shards: &[&Counters]) {
+    let serving: u64 = shards.iter().map(|shard| shard.serving.get()).sum();
+    let expiry_ms = setup.certificate_expiries().values().map(|expiry| expiry.0).min();
+
+    report.is_serving = serving == u64::from(setup.shards);
+    report.certificate_expiry_ms = expiry_ms.unwrap_or(-1);
+    report.storage = Some(storage::report(setup, shards, None));
+    report.findings = findings::of_node(shards);
+    report.findings.extend(super::slow_followers::findings(shards));
+    report.findings.extend(disks::findings(setup, shards));
+    report.findings.extend(findings::risks(setup, shards));
+}
+
+fn add_figures(report: &mut NodeReport, shards: &[&Counters]) {
+    let lags: Vec<_> = shards.iter().map(|shard| shard.group_lags.read()).collect();
+
+    report.log_dirs = shards.first().map_or_default(|shard| shard.cluster.read().log_dirs.clone());
+    report.topics = topics(shards);
+    report.groups = lags.iter().flat_map(|lags| &lags.groups).map(group).collect();
+    report.has_more_groups = lags.iter().any(|lags| lags.omitted > 0);
+    report.dir_moves = shards.iter().flat_map(|shard| shard.dir_moves.read().to_vec()).collect();
 }
 
 /// Merges the shards' tallies. A replica's outgoing rate is summed over all shards.

@@ -1,9 +1,9 @@
 //! Reports the followers that this node keeps out of its ISRs because they are slow.
 
 use millrace_io::Mono;
-use millrace_net::messages::api_versions::FindingReport;
 use millrace_replication::BrokerId;
-use millrace_status::node::NodeCheck;
+use millrace_status::Check;
+use millrace_status::report::FindingReport;
 
 use crate::metrics::counters::Counters;
 
@@ -28,7 +28,7 @@ impl SlowStatus {
 pub(crate) fn findings(shards: &[&Counters]) -> Vec<FindingReport> {
     let followers = shards.first().map_or_default(|shard| shard.slow_followers.read());
     let finding = |follower: &SlowStatus| FindingReport {
-        check: NodeCheck::SlowFollower.name().to_owned(),
+        check: Check::SlowFollower.name().to_owned(),
         summary: format!(
             "a slow follower: broker {} has been slow for {} s, with delays of up to {} ms",
             follower.id,

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::ops::AddAssign;
 use std::sync::Arc;
 
-use millrace_net::messages::api_versions::ReplicaReport;
+use millrace_status::report::ReplicaReport;
 use millrace_status::rules::BatchRates;
 use millrace_wire::Uuid;
 

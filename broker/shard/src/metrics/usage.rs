@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_host::{Disk, Host, Process};
-use millrace_net::messages::api_versions::{
+use millrace_status::report::{
     ConnectionUsage, DiskUsage, ShardUsage, ShortageUsage, TopicUsage, UsageReport,
 };
 use millrace_uring::sys;

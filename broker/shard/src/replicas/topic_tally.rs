@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use millrace_io::Mono;
-use millrace_net::messages::api_versions::ReplicaReport;
+use millrace_status::report::ReplicaReport;
 
 use crate::context::{Context, PartitionId, ReceivedByTopic};
 use crate::metrics::outlook::GrowthRates;
-use crate::metrics::savings::Savings;
+use crate::metrics::storage::Savings;
 use crate::metrics::topics::{TopicTally, find_replica};
 use crate::replicas::partitions::tiering::Tiering;
 use crate::replicas::partitions::{Partition, Partitions};

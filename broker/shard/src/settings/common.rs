@@ -4,15 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_config::{ListenerSecurity, View, setting};
-use millrace_net::messages::api_versions::SettingReport;
 use millrace_sasl::scram;
+use millrace_status::report::{CommonSetting, ListenerIssuer, PeerReport};
 
 use crate::setup::Setup;
-
-/// The sources of the entries in a report.
-const VALUE: &str = "value";
-const DIGEST: &str = "digest";
-const ISSUER: &str = "issuer";
 
 /// Those that `shared_defaults.rs` has too can differ only from a broker that declares nothing. A
 /// setting whose default has changed must not be listed, or a rolling upgrade would stop.
@@ -48,7 +43,7 @@ const SETTINGS: &[&str] = &[
 ];
 
 /// Returns this node's values. A node without the broker role has none.
-pub fn values(setup: &Setup, view: &View<'_>) -> Vec<SettingReport> {
+pub fn values(setup: &Setup, view: &View<'_>) -> Vec<CommonSetting> {
     if !setup.has_broker() {
         return Vec::new();
     }
@@ -73,12 +68,12 @@ pub fn values(setup: &Setup, view: &View<'_>) -> Vec<SettingReport> {
     values
 }
 
-fn general_values(view: &View<'_>) -> Vec<SettingReport> {
+fn general_values(view: &View<'_>) -> Vec<CommonSetting> {
     let effective = |name| view.all(name).into_iter().next().map(|layer| layer.value);
     SETTINGS.iter().map(|name| value(name, effective(name).unwrap_or_default())).collect()
 }
 
-fn listener_values(view: &View<'_>, name: &str, security: &ListenerSecurity) -> Vec<SettingReport> {
+fn listener_values(view: &View<'_>, name: &str, security: &ListenerSecurity) -> Vec<CommonSetting> {
     let mut keys = Vec::new();
     let mut values = Vec::new();
     let at_listener = |key: &str| format!("{key} of listener {name}");
@@ -106,7 +101,7 @@ fn listener_values(view: &View<'_>, name: &str, security: &ListenerSecurity) -> 
 }
 
 /// Returns digests of this broker's secrets. They allow guessing, so only nodes may receive them.
-pub fn digests(setup: &Setup, view: &View<'_>, cluster_id: &str) -> Vec<SettingReport> {
+pub fn digests(setup: &Setup, view: &View<'_>, cluster_id: &str) -> Vec<CommonSetting> {
     let mut secrets = Vec::new();
     for (name, security) in broker_listeners(setup, view) {
         let users = security.sasl.iter().flat_map(|sasl| &sasl.users);
@@ -123,45 +118,42 @@ pub fn digests(setup: &Setup, view: &View<'_>, cluster_id: &str) -> Vec<SettingR
         secrets.push((key.name().to_owned(), secret));
     }
 
-    let digest = |(name, secret): (String, String)| SettingReport {
+    let digest = |(name, secret): (String, String)| CommonSetting {
         name,
-        value: Some(scram::nonce(cluster_id.as_bytes(), &secret)),
-        source: DIGEST.to_owned(),
+        value: scram::nonce(cluster_id.as_bytes(), &secret),
     };
     secrets.into_iter().map(digest).collect()
 }
 
-/// Returns the issuer of each listener's certificate. Issuers may differ, unlike the other entries.
-pub(crate) fn issuers(setup: &Setup) -> impl Iterator<Item = SettingReport> {
-    setup.tls_listeners().map(|(name, tls)| SettingReport {
-        name: name.to_owned(),
-        value: Some(tls.certificate().issuer),
-        source: ISSUER.to_owned(),
-    })
-}
-
-/// Returns the issuer that another node has reported for a listener.
-pub fn issuer_in<'a>(report: &'a [SettingReport], listener: &str) -> Option<&'a str> {
-    report.iter().find(|entry| entry.source == ISSUER && entry.name == listener)?.value.as_deref()
+/// Returns the issuer of each listener's certificate. Issuers may differ, unlike the settings.
+pub(crate) fn issuers(setup: &Setup) -> Vec<ListenerIssuer> {
+    let issuers = setup.tls_listeners().map(|(name, tls)| ListenerIssuer {
+        listener: name.to_owned(),
+        issuer: tls.certificate().issuer,
+    });
+    issuers.collect()
 }
 
 /// Describes each setting that both nodes report with different values. It quotes no digest.
-pub fn differences(own: &[SettingReport], other: &[SettingReport], other_id: i32) -> Vec<String> {
-    let describe = |own: &SettingReport| {
-        let other =
-            other.iter().find(|other| other.name == own.name && other.source == own.source)?;
-        if other.value == own.value {
-            return None;
+pub fn differences(own: &PeerReport, other: &PeerReport, other_id: i32) -> Vec<String> {
+    let mut differences = Vec::new();
+    for setting @ CommonSetting { name, value: here } in &own.settings {
+        if let Some(there) = other_value(setting, &other.settings) {
+            differences.push(format!("{name}: '{here}' here, but '{there}' on node {other_id}"));
         }
-        if own.source == DIGEST {
-            return Some(format!("it differs from node {other_id} in {}", own.name));
+    }
+    for digest in &own.digests {
+        if other_value(digest, &other.digests).is_some() {
+            differences.push(format!("it differs from node {other_id} in {}", digest.name));
         }
+    }
+    differences
+}
 
-        let [here, there] =
-            [own, other].map(|setting| setting.value.as_deref().unwrap_or_default());
-        Some(format!("{}: '{here}' here, but '{there}' on node {other_id}", own.name))
-    };
-    own.iter().filter_map(describe).collect()
+/// Returns the value of a setting among another node's, if it is there and differs.
+fn other_value<'a>(own: &CommonSetting, others: &'a [CommonSetting]) -> Option<&'a str> {
+    let other = others.iter().find(|other| other.name == own.name)?;
+    (other.value != own.value).then_some(&other.value)
 }
 
 /// Returns the settings in effect at each listener that clients may use.
@@ -182,12 +174,8 @@ pub fn broker_listeners<'a>(
     listeners
 }
 
-fn value(name: &str, value: impl ToString) -> SettingReport {
-    SettingReport {
-        name: name.to_owned(),
-        value: Some(value.to_string()),
-        source: VALUE.to_owned(),
-    }
+fn value(name: &str, value: impl ToString) -> CommonSetting {
+    CommonSetting { name: name.to_owned(), value: value.to_string() }
 }
 
 /// Joins the items in an order that does not depend on the configured one.
@@ -203,8 +191,9 @@ mod tests {
 
     use super::*;
 
-    fn values_of(settings: &[(&str, &str)]) -> Vec<SettingReport> {
-        general_values(&View::of(&Statics::of(settings.iter().copied())))
+    fn values_of(settings: &[(&str, &str)]) -> PeerReport {
+        let settings = general_values(&View::of(&Statics::of(settings.iter().copied())));
+        PeerReport { settings, ..PeerReport::default() }
     }
 
     #[test]
@@ -223,6 +212,6 @@ mod tests {
             differences(&own, &other, 2),
             ["message.max.bytes: '5' here, but '1048588' on node 2"]
         );
-        assert!(differences(&own, &[], 2).is_empty());
+        assert!(differences(&own, &PeerReport::default(), 2).is_empty());
     }
 }

@@ -1,24 +1,17 @@
 //! What the shards and the admin port share with the thread of the failover checks: its queue, and
-//! the request that it sends to other nodes.
+//! the identities that it compares.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 
 use millrace_config::{View, setting};
-use millrace_net::messages::api_versions::{FindingReport, SettingReport};
 use millrace_replication::{Image, Principal};
 use millrace_sasl::Mechanism;
+use millrace_status::report::{IdentityReport, NodeReport};
 use millrace_tls::ClientAuth;
 
 use crate::setup::Setup;
-
-/// An ApiVersions request with this `client_software_name` requests a node's common settings and its
-/// [`PeerIdentity`] entries.
-pub const PEER_REQUEST_NAME: &str = "millrace-peer-check";
-/// The sources of those entries. Their names are those of listeners.
-const PRINCIPAL: &str = "principal";
-const MECHANISM: &str = "mechanism";
 
 /// The most checks that wait for the thread.
 pub const QUEUED_MAX: usize = 32;
@@ -30,7 +23,7 @@ pub struct FailoverJob {
     /// The metadata at the time of the request.
     pub image: Arc<Image>,
     /// The thread sets this when it has finished.
-    pub findings: OnceLock<Vec<FindingReport>>,
+    pub report: OnceLock<NodeReport>,
 }
 
 /// Creates the queue of this process, or returns `None` if it has one.
@@ -41,7 +34,7 @@ pub fn open() -> Option<Receiver<Arc<FailoverJob>>> {
 
 /// Queues a job. Returns `None` if the queue is full or there is none, as in the simulator.
 pub fn submit(image: &Arc<Image>) -> Option<Arc<FailoverJob>> {
-    let job = Arc::new(FailoverJob { image: Arc::clone(image), findings: OnceLock::new() });
+    let job = Arc::new(FailoverJob { image: Arc::clone(image), report: OnceLock::new() });
     QUEUE.get()?.try_send(Arc::clone(&job)).ok()?;
     Some(job)
 }
@@ -75,27 +68,20 @@ impl PeerIdentity {
         })
     }
 
-    pub(crate) fn into_entries(self) -> [SettingReport; 2] {
-        let principal = Some(self.principal.as_str());
-        let mechanism = self.mechanism.map(Mechanism::name);
-        [(PRINCIPAL, principal), (MECHANISM, mechanism)].map(|(source, value)| SettingReport {
-            name: self.listener.clone(),
-            value: value.map(str::to_owned),
-            source: source.to_owned(),
-        })
+    pub(crate) fn into_report(self) -> IdentityReport {
+        IdentityReport {
+            listener: self.listener,
+            principal: self.principal.as_str().to_owned(),
+            mechanism: self.mechanism.map(|mechanism| mechanism.name().to_owned()),
+        }
     }
 
-    /// Reads the identities in another node's report.
-    pub fn all_in(entries: &[SettingReport]) -> impl Iterator<Item = Self> {
-        entries.iter().filter(|entry| entry.source == PRINCIPAL).filter_map(|entry| {
-            let mechanism =
-                entries.iter().find(|other| other.source == MECHANISM && other.name == entry.name);
-            Some(Self {
-                listener: entry.name.clone(),
-                principal: Principal::parse(entry.value.as_deref()?)?,
-                mechanism: mechanism
-                    .and_then(|other| Mechanism::from_name(other.value.as_deref()?)),
-            })
+    /// Reads an identity in another node's report.
+    pub fn from_report(report: &IdentityReport) -> Option<Self> {
+        Some(Self {
+            listener: report.listener.clone(),
+            principal: Principal::parse(&report.principal)?,
+            mechanism: report.mechanism.as_deref().and_then(Mechanism::from_name),
         })
     }
 }

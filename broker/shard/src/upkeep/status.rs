@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use millrace_net::messages::api_versions::DirMoveReport;
 use millrace_status::Check;
+use millrace_status::report::DirMoveReport;
 
 use crate::context::{Context, PartitionId};
 use crate::metrics::findings::ReplicaFault;

@@ -1,42 +1,19 @@
-//! Collects the results of the failover checks, which the nodes run on request.
+//! Names the nodes that have not made the failover checks, and checks the defaults for new topics.
 
 use std::collections::BTreeSet;
 
 use millrace_cli_base::cluster::{Cluster, node_of};
 use millrace_cli_base::config::{self, MIN_ISR, Resource};
 use millrace_net::ErrorCode;
-use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
-use millrace_status::failover::{FailoverCheck, PARTITIONS_FIGURE, REQUEST_NAME};
-use millrace_status::{AnyCheck, Check};
+use millrace_status::{Check, Scope};
 
 use super::report::Report;
 use super::snapshot::{ClusterState, Outcome};
-use crate::node_report;
-
-const NODE_CHECKS: &[FailoverCheck] = &[
-    FailoverCheck::NewConnectionFails,
-    FailoverCheck::RestartWouldFail,
-    FailoverCheck::CertificateNotLoaded,
-    FailoverCheck::SettingsDiffer,
-    FailoverCheck::InternalTopicNoSpare,
-    FailoverCheck::DefaultNoSpareReplica,
-    FailoverCheck::CertificateIssuerDiffers,
-    FailoverCheck::CredentialOverridden,
-];
-/// An older node makes only the others.
-const NEWER_CHECKS: &[FailoverCheck] = NODE_CHECKS.split_at(3).1;
 
 /// Each of these settings fails its check if it is 1 in a cluster of three or more nodes.
-const DEFAULTS: [(&str, FailoverCheck); 2] = [
-    ("default.replication.factor", FailoverCheck::DefaultSingleReplica),
-    (MIN_ISR, FailoverCheck::DefaultMinIsr),
-];
-
-/// Makes a node try new connections and read its files.
-pub(super) fn request(cluster: &mut Cluster) -> Outcome<Option<NodeReport>> {
-    node_report::request_as(&mut cluster.bootstrap, REQUEST_NAME, ApiVersionsRequest::default())
-}
+const DEFAULTS: [(&str, Check); 2] =
+    [("default.replication.factor", Check::DefaultSingleReplica), (MIN_ISR, Check::DefaultMinIsr)];
 
 /// Requests a broker's defaults for new topics.
 pub(super) fn request_defaults(
@@ -47,56 +24,39 @@ pub(super) fn request_defaults(
     config::describe(cluster, &Resource::broker(id), Some(keys.into()))
 }
 
-/// Reports what the nodes have found, and names those that could not try.
-pub(super) fn nodes(report: &mut Report, cluster: &ClusterState) {
-    report.evidence.add_brokers(cluster.has_several_nodes());
+/// Names the nodes that could not make all checks, and the partitions that this user does not see.
+pub(super) fn require_reports(report: &mut Report, cluster: &ClusterState) {
+    let node_checks = Check::all_in(Scope::Failover);
 
-    let mut reported = BTreeSet::new();
     let mut partition_counts = Vec::new();
-    for (id, broker) in cluster.brokers.iter().filter(|(_, broker)| cluster.reaches(broker)) {
+    for (id, broker) in cluster.reached() {
         let query = format!("failover checks of broker {id}");
-        let mut partitions = None;
-        match require_if_allowed(report, &query, NODE_CHECKS, &broker.failover) {
-            Some(None) => {
-                report.skip(query, NODE_CHECKS, "Apache Kafka and an older Millrace lack them");
-            }
-            Some(Some(node)) => {
-                partitions = node.balancer.iter().find(|figure| figure.name == PARTITIONS_FIGURE);
-                if partitions.is_none() {
-                    report.skip(query, NEWER_CHECKS, "an older Millrace lacks them");
-                }
+        let Some(node) = require_if_allowed(report, &query, &node_checks, &broker.failover) else {
+            continue;
+        };
+        let Some(failover) = node.as_ref().and_then(|node| node.failover.as_ref()) else {
+            report.skip(&query, &node_checks, "Apache Kafka and an older Millrace lack them");
+            continue;
+        };
 
-                // A node can have a broker id for each shard.
-                if reported.insert(node.node_id) {
-                    for finding in &node.findings {
-                        let check = AnyCheck::of_finding(&finding.check);
-                        let summary = &finding.summary;
-                        report.add(check, format_args!("node {}: {summary}", node.node_id));
-                    }
-                }
-            }
-            None => {}
-        }
-
-        match partitions {
-            Some(figure) => partition_counts.push(figure.value),
-            None => report.evidence.mark_incomplete(),
+        partition_counts.push(failover.partition_count);
+        if failover.lacks_peer_settings {
+            let checks = [Check::SettingsDiffer, Check::CertificateIssuerDiffers];
+            report.skip(&query, &checks, "another broker is Apache Kafka or an older Millrace");
         }
     }
 
     let visible = cluster.partitions.len() as i64;
     if let Some(all) = partition_counts.into_iter().min().filter(|all| *all > visible) {
         let checks = [Check::PartitionOffline, Check::UnderMinIsr, Check::SingleReplica];
-        let subject = format_args!("{} partitions", all - visible);
-        report.skip(subject, &checks, "they are new, or this user may not describe their topics");
+        let subject = format!("{} partitions", all - visible);
+        report.skip(&subject, &checks, "they are new, or this user may not describe their topics");
         report.evidence.mark_incomplete();
     }
 
-    let voters = cluster.quorum.iter().flat_map(|quorum| &quorum.current_voters);
-    for id in voters.map(|voter| voter.replica_id).filter(|id| !cluster.brokers.contains_key(id)) {
-        let query = format_args!("failover checks of node {id}");
-        report.skip(query, NODE_CHECKS, "clients cannot reach this node");
-        report.evidence.mark_incomplete();
+    for id in cluster.voter_ids().filter(|id| !cluster.brokers.contains_key(id)) {
+        let query = format!("failover checks of node {id}");
+        report.skip(&query, &node_checks, "clients cannot reach this node");
     }
 }
 
@@ -109,8 +69,8 @@ pub(super) fn defaults(report: &mut Report, cluster: &ClusterState) {
 
     let checks = DEFAULTS.map(|(_, check)| check);
     let mut seen = BTreeSet::new();
-    for (id, broker) in &cluster.brokers {
-        if !cluster.reaches(broker) || !seen.insert(node_of(*id)) {
+    for (id, broker) in cluster.reached() {
+        if !seen.insert(node_of(id)) {
             continue;
         }
 
@@ -131,7 +91,7 @@ pub(super) fn defaults(report: &mut Report, cluster: &ClusterState) {
 fn require_if_allowed<'a, T>(
     report: &mut Report,
     query: &str,
-    dependent: &[FailoverCheck],
+    dependent: &[Check],
     outcome: &'a Outcome<T>,
 ) -> Option<&'a T> {
     if let Err(error) = outcome
@@ -146,15 +106,13 @@ fn require_if_allowed<'a, T>(
 #[cfg(test)]
 mod tests {
     use millrace_cli_base::error::CliError;
+    use millrace_status::report::NodeReport;
     use millrace_status::survival::Survival;
 
     use super::*;
 
     fn report_of(cluster: &ClusterState) -> Report {
-        let mut report = Report::default();
-        nodes(&mut report, cluster);
-        defaults(&mut report, cluster);
-        report
+        crate::doctor::check_cluster(cluster, 0)
     }
 
     #[test]
@@ -176,7 +134,8 @@ mod tests {
     fn hidden_partitions_leave_survival_unknown() {
         let mut cluster = ClusterState::with_brokers(3);
         for broker in cluster.brokers.values_mut() {
-            broker.failover.as_mut().unwrap().as_mut().unwrap().balancer[0].value = 1;
+            let report = broker.failover.as_mut().unwrap().as_mut().unwrap();
+            report.failover.as_mut().unwrap().partition_count = 1;
         }
         assert_eq!(report_of(&cluster).evidence.verdict().known(), None);
     }
@@ -188,9 +147,9 @@ mod tests {
             Some(false)
         );
 
-        let mut report = report_of(&ClusterState::with_brokers(3));
-        report.add(Check::FewVoters, "voters [1]");
-        assert_eq!(report.evidence.verdict(), Survival::No("few-voters".to_owned()));
+        let mut cluster = ClusterState::with_brokers(3);
+        cluster.quorum.as_mut().unwrap().current_voters.truncate(1);
+        assert_eq!(report_of(&cluster).evidence.verdict(), Survival::No("few-voters".to_owned()));
     }
 
     #[test]
@@ -204,7 +163,9 @@ mod tests {
             let mut cluster = ClusterState::with_brokers(brokers);
             cluster.brokers.get_mut(&2).unwrap().defaults = Ok(entries.into());
 
-            assert_eq!(report_of(&cluster).failed(true).len(), expected, "{brokers} {value}");
+            let mut report = Report::default();
+            defaults(&mut report, &cluster);
+            assert_eq!(report.failed(true).len(), expected, "{brokers} {value}");
         }
     }
 }

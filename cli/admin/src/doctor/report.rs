@@ -5,10 +5,11 @@ use std::fmt::Display;
 
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output::{self, Output};
-use millrace_status::disks::DiskLimit;
+use millrace_status::diagnosis::rank;
 use millrace_status::racks::Racks;
+use millrace_status::storage::DiskLimit;
 use millrace_status::survival::Evidence;
-use millrace_status::{AnyCheck, Check, Severity};
+use millrace_status::{Check, Severity};
 use serde_json::{Value, json};
 
 use super::snapshot::Outcome;
@@ -27,7 +28,7 @@ struct Unchecked {
 /// The failed checks, each with the subjects that it applies to.
 #[derive(Default)]
 pub(crate) struct Report {
-    findings: Vec<(AnyCheck, Vec<String>)>,
+    findings: Vec<(Check, Vec<String>)>,
     unchecked: Vec<Unchecked>,
     pub(super) cluster_id: Option<String>,
     pub(super) brokers: usize,
@@ -42,27 +43,20 @@ pub(crate) struct Report {
 
 impl Report {
     /// Records that `subject` has a problem. Errors precede warnings, and causes their effects.
-    pub(super) fn add(&mut self, check: impl Into<AnyCheck>, subject: impl Display) {
-        let check = check.into();
+    pub(super) fn add(&mut self, check: Check, subject: impl Display) {
         self.evidence.add_failure(check);
 
-        if let Some((_, subjects)) = self.findings.iter_mut().find(|(other, _)| *other == check) {
-            subjects.push(subject.to_string());
-        } else {
-            self.findings.push((check, vec![subject.to_string()]));
-            self.findings.sort_by_key(|(check, _)| (check.severity(), *check));
+        let found = self.findings.binary_search_by_key(&rank(check), |(other, _)| rank(*other));
+        match found {
+            Ok(position) => self.findings[position].1.push(subject.to_string()),
+            Err(position) => self.findings.insert(position, (check, vec![subject.to_string()])),
         }
     }
 
     /// Records that checks could not be made for `subject`. This alone is not a problem.
-    pub(super) fn skip(
-        &mut self,
-        subject: impl Display,
-        checks: &[impl Into<AnyCheck> + Copy],
-        reason: &str,
-    ) {
-        let checks: Vec<_> = checks.iter().map(|&check| check.into().name()).collect();
-        let subject = subject.to_string();
+    pub(super) fn skip(&mut self, subject: &str, checks: &[Check], reason: &str) {
+        let checks: Vec<_> = checks.iter().map(|check| check.name()).collect();
+        let subject = subject.to_owned();
         match self
             .unchecked
             .iter_mut()
@@ -80,8 +74,8 @@ impl Report {
     /// Returns the result of a query, or reports that it is missing and which checks depend on it.
     pub(super) fn require<'a, T>(
         &mut self,
-        query: impl Display,
-        dependent: &[impl Into<AnyCheck> + Copy],
+        query: &str,
+        dependent: &[Check],
         outcome: &'a Outcome<T>,
     ) -> Option<&'a T> {
         if let Err(error) = outcome {
@@ -107,7 +101,7 @@ impl Report {
                 "severity": check.severity().name(),
                 "problem": check.problem(),
                 "subjects": subjects,
-                "remedy": check.remedy(self.has_trimmable_topic),
+                "remedy": check.advice(self.has_trimmable_topic),
             })
         });
         let unchecked = self.unchecked.iter().map(|Unchecked { checks, subjects, reason }| {
@@ -166,7 +160,7 @@ impl Report {
                 ));
             }
             lines.extend([
-                format!("  What to do: {}", check.remedy(self.has_trimmable_topic)),
+                format!("  What to do: {}", check.advice(self.has_trimmable_topic)),
                 String::new(),
             ]);
         }

@@ -4,11 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_cli_base::cluster::is_same_node;
 use millrace_cli_base::config::{self, CLEANUP_POLICY, MIN_ISR, TopicSettings};
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::selector::{Partitions, flatten, select};
-use millrace_net::messages::api_versions::NodeReport;
 use millrace_net::messages::describe_cluster::DescribeClusterBroker;
 use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
@@ -16,15 +14,18 @@ use millrace_net::messages::describe_quorum::ResponsePartitionData;
 use millrace_net::messages::list_groups::ListedGroup;
 use millrace_net::messages::metadata::MetadataResponse;
 use millrace_replication::controller::{is_internal_topic, mirror};
+use millrace_status::protocol::ReportKind;
+use millrace_status::report::NodeReport;
 use millrace_text::host_and_port;
 use millrace_tls::Certificate;
 use millrace_wire::TopicPartition;
 
+use super::failover;
 use super::probe::{Pending, Probe};
-use super::{failover, faults};
 use crate::brokers::status;
 use crate::group;
 use crate::group::overtaken::{self, Commit, LogStarts};
+use crate::node_report;
 use crate::placement::plan::Move;
 use crate::placement::{moves, throttle, usage};
 use crate::transaction::producers::{OpenTransaction, open_transactions};
@@ -171,8 +172,11 @@ impl ClusterState {
             let topics = Arc::clone(metadata);
             let log_starts =
                 probe.query(&address, move |cluster| overtaken::log_starts(cluster, id, &topics));
-            let health = probe.query(&address, faults::request);
-            let failover = probe.query(&address, failover::request);
+            let [health, failover] = [ReportKind::Health, ReportKind::Failover].map(|kind| {
+                probe.query(&address, move |cluster| {
+                    node_report::request(&mut cluster.bootstrap, kind)
+                })
+            });
             let defaults =
                 probe.query(&address, move |cluster| failover::request_defaults(cluster, id));
             move || {
@@ -208,9 +212,19 @@ impl ClusterState {
         }
     }
 
-    /// Whether the brokers run on more than one node. A node can have a broker id for each shard.
-    pub(super) fn has_several_nodes(&self) -> bool {
-        self.brokers.keys().zip(self.brokers.keys().skip(1)).any(|(a, b)| !is_same_node(*a, *b))
+    /// Whether a failure may be due to a slow link, and so says nothing about the broker.
+    pub(super) const fn is_inconclusive(&self, error: &CliError) -> bool {
+        error.is_inconclusive && !self.has_fast_link
+    }
+
+    pub(super) fn voter_ids(&self) -> impl Iterator<Item = i32> {
+        self.quorum.iter().flat_map(|quorum| &quorum.current_voters).map(|voter| voter.replica_id)
+    }
+
+    /// Returns the brokers whose advertised addresses lead to this cluster.
+    pub(super) fn reached(&self) -> impl Iterator<Item = (i32, &Broker)> {
+        let brokers = self.brokers.iter().map(|(id, broker)| (*id, broker));
+        brokers.filter(|(_, broker)| self.reaches(broker))
     }
 
     /// Returns the failure that shows that there is no active controller, if there is one.
@@ -231,24 +245,24 @@ impl ClusterState {
 impl ClusterState {
     /// Returns a healthy cluster without topics, whose brokers have the ids from 1 to `count`.
     pub(super) fn with_brokers(count: i32) -> Self {
-        let figure = millrace_net::messages::api_versions::BalancerFigure {
-            name: millrace_status::failover::PARTITIONS_FIGURE.to_owned(),
-            value: 0,
+        use millrace_net::messages::describe_quorum::ReplicaState;
+        use millrace_status::report::FailoverReport;
+
+        let report = |node_id| {
+            let failover = Some(FailoverReport::default());
+            Ok(Some(NodeReport { node_id, failover, ..NodeReport::default() }))
         };
+        let voter = |replica_id| ReplicaState { replica_id, ..ReplicaState::default() };
         let broker = |node_id| Broker {
-            address: String::new(),
+            address: format!("node{node_id}:9092"),
             rack: None,
             identity: Ok(Identity { cluster_id: None, certificates: Vec::new() }),
             log_dirs: Ok(Vec::new()),
             groups: Ok(Vec::new()),
             commits: Ok(Vec::new()),
             log_starts: Ok(LogStarts::new()),
-            health: Ok(None),
-            failover: Ok(Some(NodeReport {
-                node_id,
-                balancer: vec![figure.clone()],
-                ..NodeReport::default()
-            })),
+            health: report(node_id),
+            failover: report(node_id),
             defaults: Ok(Vec::new()),
         };
 
@@ -259,7 +273,10 @@ impl ClusterState {
             partitions: Partitions::new(),
             brokers: (1..=count).map(|id| (id, broker(id))).collect(),
             registered: Ok(Vec::new()),
-            quorum: Ok(ResponsePartitionData::default()),
+            quorum: Ok(ResponsePartitionData {
+                current_voters: (1..=count).map(voter).collect(),
+                ..ResponsePartitionData::default()
+            }),
             moves: Ok(BTreeMap::new()),
             settings: Ok(TopicSettings::new()),
             transactions: Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! Finds the groups whose unread records have been deleted.
+//! Reads the offsets that show which groups have lost unread records.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,6 @@ use millrace_net::messages::list_offsets::{
 };
 use millrace_net::messages::metadata::MetadataResponse;
 use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
-use millrace_status::rules::deleted_unread;
 use millrace_wire::TopicPartition;
 
 use super::{committed, list};
@@ -122,20 +121,4 @@ pub(crate) fn log_starts(
         }
     }
     Ok(starts)
-}
-
-/// Returns the number of records that were deleted unread, by group and topic.
-pub(crate) fn losses<'a>(
-    commits: impl Iterator<Item = &'a Commit>,
-    starts: &LogStarts,
-) -> BTreeMap<(&'a str, &'a str), i64> {
-    let mut losses: BTreeMap<_, i64> = BTreeMap::new();
-    for Commit { group, partition, offset } in commits {
-        let count = starts.get(partition).map_or(0, |start| deleted_unread(*offset, *start));
-        if count > 0 {
-            let sum = losses.entry((group.as_str(), partition.topic.as_str())).or_default();
-            *sum = sum.saturating_add(count);
-        }
-    }
-    losses
 }

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use millrace_cli_base::cluster::{CLIENT_ID, Cluster};
+use millrace_cli_base::cluster::Cluster;
 use millrace_cli_base::error::CliError;
 use millrace_client::Client;
-use millrace_net::messages::api_versions::{ApiVersionsRequest, TopicReport};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
+use millrace_status::protocol::ReportKind;
+use millrace_status::report::TopicReport;
 use millrace_wire::TopicPartition;
 
 use super::usage::log_dirs;
+use crate::node_report;
 
 /// A broker that hangs must not keep the operator from draining it.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,13 +90,8 @@ fn query(broker: i32, mut client: Client) -> Option<Response> {
     let mut dirs = log_dirs(&mut client, None).ok()?;
     dirs.retain(|dir| dir.error_code == 0);
 
-    // The report is empty if the broker runs Apache Kafka, or does not give it to this client.
-    let request = ApiVersionsRequest {
-        client_software_name: CLIENT_ID.to_owned(),
-        client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
-        wants_report: true,
-        ..ApiVersionsRequest::default()
-    };
-    let topics = client.call(&request).map_or_default(|response| response.report.topics);
+    // There is no report if the broker runs Apache Kafka, or does not give it to this client.
+    let report = node_report::request(&mut client, ReportKind::Figures).ok().flatten();
+    let topics = report.map_or_default(|report| report.topics);
     Some(Response { broker, dirs, topics })
 }

@@ -7,18 +7,17 @@ use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::selector::group_by_topic;
 use millrace_client::Client;
-use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_net::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult,
 };
-use millrace_status::disks::DiskLimit;
-use millrace_status::savings::figure_name;
-use millrace_status::storage::TopicStorage;
+use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::report::NodeReport;
+use millrace_status::storage::{DiskLimit, TopicStorage};
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
 
 use super::plan::Move;
-use crate::node_report::{self, named_figures};
+use crate::node_report;
 
 /// Returns a broker's log directories, with the replicas of `topics` or all replicas.
 pub(crate) fn log_dirs(
@@ -62,7 +61,7 @@ pub(crate) fn show(common: &Common) -> Result<(), CliError> {
 #[derive(Clone, Copy)]
 struct Size {
     stored: u64,
-    /// What its compressed segments save, unless that request has failed. It is a few seconds old.
+    /// What its compressed segments save, if its node has reported that. It is a few seconds old.
     saved: Option<u64>,
 }
 
@@ -75,12 +74,6 @@ impl Size {
 
 pub(crate) fn disk_limit_json(limit: &DiskLimit) -> Value {
     json!({ "node": limit.node, "log_dir": limit.dir, "used_percent": limit.used_permille / 10 })
-}
-
-/// Returns a broker's report of health. That of Kafka and older nodes is empty.
-fn health(broker: &mut Client) -> Result<NodeReport, CliError> {
-    let wanted = ApiVersionsRequest { wants_health: true, ..Default::default() };
-    Ok(node_report::request(broker, wanted)?.unwrap_or_default())
 }
 
 #[derive(Default)]
@@ -105,34 +98,38 @@ impl Sizes {
             return sizes;
         }
 
+        let names = topics.iter().map(|topic| topic.topic.clone()).collect();
+        let request = StatusRequest { topics: names, ..StatusRequest::new(ReportKind::Storage) };
         for id in cluster.brokers().clone().into_keys() {
-            let dirs = cluster.node(id).and_then(|broker| log_dirs(broker, Some(topics.clone())));
+            let Ok(broker) = cluster.node(id) else { continue };
+            let dirs = log_dirs(broker, Some(topics.clone()));
             let replicas: Vec<_> = dirs.iter().flatten().flat_map(current_replicas).collect();
             if replicas.is_empty() {
                 continue;
             }
 
-            let report = cluster.node(id).and_then(health).ok();
-            let savings: Option<BTreeMap<&str, u64>> = report.as_ref().map(|report| {
-                named_figures(report).map(|(_, name, value)| (name, value.max(0) as u64)).collect()
-            });
+            let response = node_report::send(broker, &request);
+            let saves_nothing = matches!(response, Ok(None)) && node_report::is_kafka(broker);
+            let report = response.ok().flatten();
             for (key, stored) in replicas {
-                let name = figure_name(&key.topic, key.index);
-                let saved = savings.as_ref().map(|all| all.get(&*name).copied().unwrap_or(0));
+                let saved = match &report {
+                    Some(report) => report.saved_bytes(&key.topic, key.index),
+                    None => saves_nothing.then_some(0),
+                };
                 sizes.replicas.entry(key).or_default().insert(id, Size { stored, saved });
             }
+
+            // A node can have a broker id for each shard.
+            let is_new =
+                |new: &NodeReport| sizes.reports.iter().all(|old| old.node_id != new.node_id);
+            let report = report.filter(is_new);
             sizes.reports.extend(report);
         }
         sizes
     }
 
-    /// Returns the disk that decides how long a topic is kept, if retention by disk applies to it.
-    pub(crate) fn disk_limit(&self, topic: &str) -> Option<DiskLimit> {
-        DiskLimit::by_topic(self.reports.iter().flat_map(named_figures)).remove(topic)
-    }
-
     pub(crate) fn storage(&self, topic: &str) -> TopicStorage {
-        TopicStorage::of(topic, self.reports.iter().flat_map(named_figures))
+        TopicStorage::of(topic, &Vec::from_iter(&self.reports))
     }
 
     /// Returns the size of a partition's largest replica on its disk.

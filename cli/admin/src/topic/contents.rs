@@ -8,7 +8,6 @@ use millrace_cli_base::offsets::first_timestamps;
 use millrace_cli_base::output::Output;
 use millrace_cli_base::selector::indexes;
 use millrace_net::messages::metadata::MetadataResponseTopic;
-use millrace_status::disks::DiskLimit;
 use millrace_status::storage::TopicStorage;
 use millrace_text::format_timestamp;
 use millrace_wire::TopicPartition;
@@ -30,9 +29,7 @@ pub(super) struct Content {
 pub(super) struct Contents {
     /// The partitions, in the order of their indexes.
     pub partitions: Vec<Content>,
-    /// The disk that decides how long the topic is kept under retention by disk.
-    pub disk_limit: Option<DiskLimit>,
-    storage: TopicStorage,
+    pub storage: TopicStorage,
 }
 
 impl Contents {
@@ -50,11 +47,7 @@ impl Contents {
             saved_bytes: sizes.saved(key),
             oldest_ms: timestamps.get(&key.index).copied(),
         });
-        Self {
-            partitions: partitions.collect(),
-            disk_limit: sizes.disk_limit(&name),
-            storage: sizes.storage(&name),
-        }
+        Self { partitions: partitions.collect(), storage: sizes.storage(&name) }
     }
 
     /// Returns the lines that follow the table of partitions.
@@ -63,7 +56,10 @@ impl Contents {
         let notes = [
             compression.map(|stages| format!("compression: {stages}")),
             self.storage.retention.map(|retention| format!("kept: {retention}")),
-            self.disk_limit.as_ref().map(|limit| format!("retention by disk: {limit} decides")),
+            self.storage
+                .disk_limit
+                .as_ref()
+                .map(|limit| format!("retention by disk: {limit} decides")),
         ];
         notes.into_iter().flatten()
     }

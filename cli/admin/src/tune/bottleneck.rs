@@ -17,7 +17,8 @@ use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::{examples, output};
-use millrace_net::messages::api_versions::{ApiVersionsRequest, UsageReport};
+use millrace_status::protocol::ReportKind;
+use millrace_status::report::UsageReport;
 use millrace_text::units::Unit;
 use serde_json::{Value, json};
 
@@ -77,16 +78,15 @@ struct Observation {
 
 /// Samples every node until `duration` has passed. A node that stops responding is left out.
 fn watch(cluster: &mut Cluster, duration: Duration) -> Result<Observation, CliError> {
-    let wanted = ApiVersionsRequest { wants_usage: true, ..ApiVersionsRequest::default() };
     // The first report only starts the sampling of the connections.
-    let nodes = node_report::of_all_nodes(cluster, &wanted)?;
+    let nodes = node_report::of_all_nodes(cluster, ReportKind::Usage)?;
     let mut samples: BTreeMap<i32, Vec<UsageReport>> =
         nodes.keys().map(|id| (*id, Vec::new())).collect();
 
     let mut progress = Progress::new();
     let started = Instant::now();
     for round in 1.. {
-        samples.retain(|&id, samples| match node_report::require(cluster, id, &wanted) {
+        samples.retain(|&id, samples| match node_report::require(cluster, id, ReportKind::Usage) {
             Ok(report) => {
                 samples.push(report.usage);
                 true

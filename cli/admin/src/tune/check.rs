@@ -3,7 +3,7 @@
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output::Output;
 use millrace_host_checks::{Grade, LocatedFinding};
-use millrace_net::messages::api_versions::{HostCheckReport, NodeReport};
+use millrace_status::report::{HostCheckReport, NodeReport};
 use serde_json::json;
 
 use super::target::Target;

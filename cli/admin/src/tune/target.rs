@@ -8,8 +8,9 @@ use millrace_cli_base::error::CliError;
 use millrace_cli_base::output;
 use millrace_host::Host;
 use millrace_host_checks::{LocatedFinding, check_directories, existing_ancestor};
-use millrace_net::messages::api_versions::{ApiVersionsRequest, NodeReport};
 use millrace_properties::{parse, split_list};
+use millrace_status::protocol::ReportKind;
+use millrace_status::report::NodeReport;
 use millrace_text::decode::decode_properties;
 use millrace_tuning::Plan;
 use millrace_uring::LOCK_FILE;
@@ -49,8 +50,7 @@ impl Target {
         if !self.connection.is_explicit() {
             return Ok(None);
         }
-        let wanted = ApiVersionsRequest { wants_host: true, ..ApiVersionsRequest::default() };
-        let reports = node_report::of_all_nodes(&mut self.connection.connect()?, &wanted)?;
+        let reports = node_report::of_all_nodes(&mut self.connection.connect()?, ReportKind::Host)?;
         Ok(Some(reports.into_values().collect()))
     }
 

@@ -5,18 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use millrace_cli_base::cluster::Cluster;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output;
-use millrace_net::messages::api_versions::{ApiVersionsRequest, SettingReport};
-use millrace_status::logins::{LoginKind, REQUEST_NAME};
+use millrace_status::protocol::ReportKind;
+use millrace_status::report::{LoginKind, LoginReport};
 
 use crate::node_report;
 
-/// What the running nodes have reported, with each node's id. Apache Kafka reports nothing.
-pub(super) struct Logins(Vec<(i32, SettingReport)>);
+/// What the running nodes have reported. Apache Kafka reports nothing.
+pub(super) struct Logins {
+    /// The entries, each with its node's id.
+    entries: Vec<(i32, LoginReport)>,
+    /// A broker that runs an earlier version, and may therefore log in as any user.
+    pub earlier_broker: Option<i32>,
+}
 
 impl Logins {
     /// Requests the reports, and warns of each broker whose logins remain unknown.
     pub(super) fn request(cluster: &mut Cluster) -> Self {
         let mut entries = Vec::new();
+        let mut earlier_broker = None;
         // A controller listener manages SCRAM users too, but lists no brokers.
         let running = cluster.running().unwrap_or_else(|error| {
             output::warn(&format!("the PLAIN users are unknown: {}", error.message()));
@@ -27,16 +33,17 @@ impl Logins {
         };
 
         for &id in &running {
-            let request = ApiVersionsRequest::default();
-            match cluster
-                .node(id)
-                .and_then(|node| node_report::request_as(node, REQUEST_NAME, request))
-            {
+            match cluster.node(id).and_then(|node| node_report::request(node, ReportKind::Logins)) {
                 Ok(Some(report)) => {
-                    entries
-                        .extend(report.settings.into_iter().map(|entry| (report.node_id, entry)));
+                    entries.extend(report.logins.into_iter().map(|entry| (report.node_id, entry)));
                 }
-                Ok(None) => unknown(id, "it is Apache Kafka or an older Millrace"),
+                Ok(None) if cluster.node(id).is_ok_and(node_report::is_kafka) => {
+                    unknown(id, "it is Apache Kafka");
+                }
+                Ok(None) => {
+                    unknown(id, "it runs an earlier version");
+                    earlier_broker = Some(id);
+                }
                 Err(error) => unknown(id, error.message()),
             }
         }
@@ -47,19 +54,19 @@ impl Logins {
                 unknown(broker.broker_id, "it is not running");
             }
         }
-        Self(entries)
+        Self { entries, earlier_broker }
     }
 
     /// Returns the users that have an entry of this kind.
     pub(super) fn users(&self, kind: LoginKind) -> BTreeSet<&str> {
-        self.of_kind(kind).map(|(_, entry)| entry.name.as_str()).collect()
+        self.of_kind(kind).map(|(_, entry)| entry.user.as_str()).collect()
     }
 
     /// Describes the listeners and nodes at which a user has an entry of this kind, if there are any.
     pub(super) fn places(&self, kind: LoginKind, user: &str) -> Option<String> {
         let mut nodes: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (node, entry) in self.of_kind(kind).filter(|(_, entry)| entry.name == user) {
-            nodes.entry(entry.value.as_deref().unwrap_or_default()).or_default().insert(*node);
+        for (node, entry) in self.of_kind(kind).filter(|(_, entry)| entry.user == user) {
+            nodes.entry(entry.listener.as_str()).or_default().insert(*node);
         }
 
         let places = nodes.into_iter().map(|(listener, nodes)| {
@@ -96,10 +103,11 @@ impl Logins {
 
     /// Returns the entries of all other kinds.
     pub(super) fn without(&self, kind: LoginKind) -> Self {
-        Self(self.0.iter().filter(|(_, entry)| entry.source != kind.name()).cloned().collect())
+        let entries = self.entries.iter().filter(|(_, entry)| !entry.is(kind));
+        Self { entries: entries.cloned().collect(), ..*self }
     }
 
-    fn of_kind(&self, kind: LoginKind) -> impl Iterator<Item = &(i32, SettingReport)> {
-        self.0.iter().filter(move |(_, entry)| entry.source == kind.name())
+    fn of_kind(&self, kind: LoginKind) -> impl Iterator<Item = &(i32, LoginReport)> {
+        self.entries.iter().filter(move |(_, entry)| entry.is(kind))
     }
 }

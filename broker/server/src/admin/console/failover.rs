@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use millrace_net::messages::api_versions::{ApiVersionsRequest, FindingReport};
 use millrace_replication::BrokerId;
 use millrace_shard::greeting;
 use millrace_shard::metrics::cluster::ClusterView;
 use millrace_shard::setup::Setup;
 use millrace_shard::shared::failover;
-use millrace_status::AnyCheck;
-use millrace_status::failover::{PARTITIONS_FIGURE, REQUEST_NAME};
+use millrace_status::Check;
+use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::report::NodeReport;
 use millrace_status::survival::Survival;
 
 use crate::admin::http::Reply;
@@ -32,7 +32,7 @@ const REQUESTS_MAX: usize = 4;
 /// The results of the failover checks at one time.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    pub findings: BTreeMap<BrokerId, Vec<FindingReport>>,
+    pub reports: BTreeMap<BrokerId, NodeReport>,
     /// Whether every broker and voter has made all checks.
     pub is_complete: bool,
 }
@@ -50,41 +50,36 @@ impl Round {
             threads.into_iter().map(|thread| thread.ok()?.join().ok()?).collect()
         });
 
-        // `doctor` cannot reach a dedicated controller, and the verdicts must agree.
-        let has_only_brokers = view.voters.iter().all(|voter| brokers.contains(&voter.id));
-        let mut round = Self { is_complete: has_only_brokers, ..Self::default() };
-        for (id, result) in brokers.into_iter().zip(results) {
-            let (findings, is_complete) = result.unwrap_or_default();
-            round.is_complete &= is_complete;
-            round.findings.insert(id, findings);
+        let mut round = Self::default();
+        for (&id, report) in brokers.iter().zip(results) {
+            round.reports.extend(report.map(|report| (id, report)));
         }
+
+        let has_all_checks = |id: BrokerId| {
+            let failover = round.reports.get(&id).and_then(|report| report.failover.as_ref());
+            failover.is_some_and(|failover| !failover.lacks_peer_settings)
+        };
+        let voters = view.voters.iter().map(|voter| voter.id);
+        round.is_complete = brokers.into_iter().chain(voters).all(has_all_checks);
         round
     }
 }
 
-/// Returns a node's findings and whether it knows all checks, or `None` if it has sent no report.
-fn check_node(
-    setup: &Setup,
-    view: &ClusterView,
-    id: BrokerId,
-) -> Option<(Vec<FindingReport>, bool)> {
+/// Returns the report of a node's checks, if it has sent one.
+fn check_node(setup: &Setup, view: &ClusterView, id: BrokerId) -> Option<NodeReport> {
     if id.0 == setup.node_id {
         let job = failover::submit(&view.image)?;
         let started = Instant::now();
-        while job.findings.get().is_none() && started.elapsed() < TIMEOUT {
+        while job.report.get().is_none() && started.elapsed() < TIMEOUT {
             thread::sleep(POLL);
         }
-        return Some((job.findings.get()?.clone(), true));
+        return job.report.get().cloned();
     }
 
     let mut client = peers::connect(setup, view, id).ok()?;
     client.set_timeout(TIMEOUT).ok()?;
-    let request =
-        ApiVersionsRequest { client_software_name: REQUEST_NAME.to_owned(), ..greeting() };
-    let report = client.call(&request).ok()?.report;
-
-    let is_complete = report.balancer.iter().any(|figure| figure.name == PARTITIONS_FIGURE);
-    (report.node_id == id.0).then_some((report.findings, is_complete))
+    let request = StatusRequest::new(ReportKind::Failover).within(greeting());
+    client.call(&request).ok()?.report.filter(|report| report.node_id == id.0)
 }
 
 /// The rounds that the admin port has requested.
@@ -152,8 +147,8 @@ pub(in crate::admin) fn reply(query: &str, sources: &MetricSources) -> Reply {
     rounds.page().latest = Some((Instant::now(), round));
 
     let mut evidence = snapshot.evidence().clone();
-    for name in ignored {
-        evidence.ignore(name);
+    for check in ignored {
+        evidence.ignore(check);
     }
 
     let verdict = evidence.verdict();
@@ -177,16 +172,15 @@ enum QueryError {
     UnknownCheck(String),
 }
 
-/// Returns the names in `ignore=CHECK,CHECK`.
-fn ignored_checks(query: &str) -> Result<Vec<&str>, QueryError> {
+/// Returns the checks in `ignore=CHECK,CHECK`.
+fn ignored_checks(query: &str) -> Result<Vec<Check>, QueryError> {
     if query.is_empty() {
         return Ok(Vec::new());
     }
 
     let list = query.strip_prefix("ignore=").ok_or(QueryError::Parameter)?;
-    let names: Vec<_> = list.split(',').filter(|name| !name.is_empty()).collect();
-    match names.iter().find(|name| AnyCheck::named(name).is_none()) {
-        Some(&name) => Err(QueryError::UnknownCheck(name.to_owned())),
-        None => Ok(names),
-    }
+    let names = list.split(',').filter(|name| !name.is_empty());
+    names
+        .map(|name| Check::named(name).ok_or_else(|| QueryError::UnknownCheck(name.to_owned())))
+        .collect()
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use millrace_net::messages::api_versions::{CommitReport, ReplicaReport};
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_replication::image::{Partition, Topic};
+use millrace_status::report::{CommitReport, ReplicaReport};
 use millrace_wire::PartitionId;
 use serde_json::{Value, json};
 
@@ -71,7 +71,7 @@ pub(super) fn topics(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
         |(topic, _)| &topic.name,
         &figure_columns(),
         |(topic, _)| {
-            // Finding these takes a pass over all figures, so only the page of one topic has them.
+            // Only the page of one topic shows these.
             let storage = query.topic.as_ref().map_or_default(|_| snapshot.storage(topic));
             let megabytes = |bytes: u64| format!("{} MB", bytes.div_ceil(1_000_000));
             json!({

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_mirror::{Mirror, MirroredTopic};
-use millrace_net::messages::api_versions::{MirrorReport, MirroredPartitionReport};
 use millrace_replication::BrokerId;
+use millrace_status::report::{MirrorReport, MirroredPartitionReport};
 use serde_json::{Value, json};
 
 use super::details::with_missing;

@@ -1,13 +1,13 @@
 //! Renders the moves between nodes and between disks, and the state of the balancer.
 
-use millrace_net::messages::api_versions::DirMoveReport;
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Partition, Topic};
+use millrace_status::report::DirMoveReport;
 use serde_json::{Value, json};
 
-use super::problems::{established, is_blocked};
 use super::query::{Column, Query, QueryError};
 use super::snapshot::{Snapshot, received};
+use super::view::established;
 use crate::admin::peers::replica;
 
 struct Move<'a> {
@@ -50,7 +50,7 @@ pub(super) fn moves(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryEr
 fn between_nodes<'a>(snapshot: &Snapshot, topic: &'a Topic, partition: &'a Partition) -> Move<'a> {
     let size = |node: &BrokerId| {
         let stored = replica(&snapshot.reports, *node, topic.id, partition.index)?.size;
-        Some(stored.saturating_add(snapshot.saved_bytes(*node, topic, partition.index)))
+        Some(stored.saturating_add(snapshot.saved_bytes(*node, topic, partition.index)?))
     };
     Move {
         topic: &topic.name,
@@ -66,10 +66,12 @@ fn describe(snapshot: &Snapshot, row: &Move<'_>) -> Value {
         Kind::BetweenNodes(partition) => {
             let kept =
                 partition.replicas.iter().filter(|id| !partition.removing_replicas.contains(id));
+            let is_down =
+                |id: &BrokerId| snapshot.view.image.broker(*id).is_none_or(|broker| broker.fenced);
             json!({
                 "from": established(partition).map(|id| id.0).collect::<Value>(),
                 "to": kept.map(|id| id.0).collect::<Value>(),
-                "blocked": is_blocked(snapshot, partition),
+                "blocked": partition.adding_replicas.iter().any(is_down),
             })
         }
         Kind::BetweenDisks(id, report) => json!({

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use millrace_net::messages::api_versions::{CommitReport, GroupLagReport, NodeReport};
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Partition, Topic};
 use millrace_shard::metrics::cluster::ClusterView;
-use millrace_shard::metrics::report::ReportKind;
-use millrace_shard::metrics::savings;
+use millrace_shard::metrics::report;
 use millrace_shard::setup::Setup;
+use millrace_status::protocol::ReportKind;
+use millrace_status::report::{CommitReport, GroupLagReport, NodeReport};
 use millrace_status::storage::TopicStorage;
 use millrace_status::survival::Evidence;
 
@@ -118,7 +118,7 @@ impl Snapshot {
         others.remove(&own_id);
 
         let mut reports = peers.reports(setup, &view, &others);
-        reports.insert(own_id, Ok(Arc::new(ReportKind::Figures.build(setup))));
+        reports.insert(own_id, Ok(Arc::new(report::build(setup, ReportKind::Figures, &[]))));
 
         let mut nodes: BTreeMap<_, Figures> = BTreeMap::new();
         let mut snapshot = Self {
@@ -161,7 +161,8 @@ impl Snapshot {
             let own_id = BrokerId(self.setup.node_id);
             let others = self.reports.keys().copied().filter(|id| *id != own_id).collect();
             let mut reports = self.detail_peers.reports(&self.setup, &self.view, &others);
-            reports.insert(own_id, Ok(Arc::new(ReportKind::Details.build(&self.setup))));
+            reports
+                .insert(own_id, Ok(Arc::new(report::build(&self.setup, ReportKind::Details, &[]))));
             reports
         })
     }
@@ -184,18 +185,14 @@ impl Snapshot {
 
     /// Returns how far a topic is compressed, and how long it is kept.
     pub(super) fn storage(&self, topic: &Topic) -> TopicStorage {
-        let figures = received(&self.reports).flat_map(|(node, report)| {
-            report.balancer.iter().map(move |figure| (node.0, figure.name.as_str(), figure.value))
-        });
-        TopicStorage::of(&topic.name, figures)
+        let reports: Vec<_> = received(&self.reports).map(|(_, report)| report).collect();
+        TopicStorage::of(&topic.name, &reports)
     }
 
-    /// Returns what the compressed segments of a replica save, as far as its node has reported it.
-    pub(super) fn saved_bytes(&self, node: BrokerId, topic: &Topic, index: i32) -> i64 {
-        match self.reports.get(&node) {
-            Some(Ok(report)) => savings::reported(report, &topic.name, index),
-            Some(Err(_)) | None => 0,
-        }
+    /// Returns what the compressed segments of a replica save, if its node has reported that.
+    pub(super) fn saved_bytes(&self, node: BrokerId, topic: &Topic, index: i32) -> Option<i64> {
+        let report = self.reports.get(&node)?.as_ref().ok()?;
+        i64::try_from(report.saved_bytes(&topic.name, index)?).ok()
     }
 
     /// Returns the figures of a partition, and passes those of each replica to `visit`.
@@ -229,7 +226,7 @@ impl Snapshot {
                 total: leader_report
                     .map(|report| report.size.saturating_add(report.offloaded_size)),
                 disk: report.map(|report| report.size),
-                saved: report.map(|_| self.saved_bytes(node, topic, partition.index)),
+                saved: report.and_then(|_| self.saved_bytes(node, topic, partition.index)),
                 records: leader_report.map(|report| report.records_rate),
                 bytes_in: report.map(|report| report.bytes_in_rate),
                 bytes_out: report.map(|report| report.bytes_out_rate),

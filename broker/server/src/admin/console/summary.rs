@@ -3,14 +3,13 @@
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_shard::settings::topic_config;
-use millrace_status::failover::FailoverCheck;
-use millrace_status::{AnyCheck, Check, Scope, Severity};
+use millrace_status::{Check, Scope, Severity};
 use serde_json::{Value, json};
 
 use super::lists::figure_columns;
 use super::problems::Problem;
 use super::query::{Query, QueryError};
-use super::snapshot::{Figures, Snapshot, received};
+use super::snapshot::{Figures, Snapshot};
 use crate::admin::peers::{Missing, Outcome, route};
 
 /// The checks whose problems are listed in `warnings`.
@@ -39,7 +38,7 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         sum.add(figures);
     }
 
-    let messages = |is_listed: fn(AnyCheck) -> bool| -> Value {
+    let messages = |is_listed: fn(Check) -> bool| -> Value {
         let listed = snapshot.problems().iter().filter(|problem| is_listed(problem.check));
         listed.map(|problem| problem.message.as_str()).collect()
     };
@@ -54,7 +53,7 @@ pub(super) fn summary(snapshot: &Snapshot, _: &Query) -> Result<Value, QueryErro
         "voters": snapshot.view.voters.len(),
         "voters_reachable": snapshot.view.voters_reachable,
         "critical": messages(is_critical),
-        "warnings": messages(|check| is_among(WARNINGS, check)),
+        "warnings": messages(|check| WARNINGS.contains(&check)),
         "problems": problems(snapshot),
         "survives_node_loss": verdict.known(),
         "verdict": verdict.to_string(),
@@ -124,7 +123,7 @@ fn problems(snapshot: &Snapshot) -> Value {
             "check": problem.check.name(),
             "severity": problem.check.severity().name(),
             "message": problem.message,
-            "remedy": problem.check.remedy(has_trimmable_topic),
+            "remedy": problem.check.advice(has_trimmable_topic),
             "node": problem.node.map(|id| id.0),
             "partitions": problem.partitions.len(),
         })
@@ -134,27 +133,22 @@ fn problems(snapshot: &Snapshot) -> Value {
 
 /// Whether a problem is listed in `critical`. Monitoring scripts read that field and `warnings`, so
 /// their division does not follow the severities, and they have no advice.
-fn is_critical(check: AnyCheck) -> bool {
-    check == Check::MirrorStalled.into()
-        || check.severity() == Severity::Error && !is_among(WARNINGS, check)
-}
-
-fn is_among(checks: &[Check], check: AnyCheck) -> bool {
-    checks.iter().any(|other| check == (*other).into())
+fn is_critical(check: Check) -> bool {
+    check == Check::MirrorStalled
+        || check.severity() == Severity::Error && !WARNINGS.contains(&check)
 }
 
 /// Renders `/cluster/checks`: every check with its result.
 pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryError> {
-    // An older node's report has no id, and lacks some checks.
-    let current = received(&snapshot.reports).filter(|(_, report)| report.node_id >= 0);
-    let is_complete = current.count() == snapshot.reports.len();
+    let is_complete = snapshot.reports.values().all(Result::is_ok);
     let has_failover_results = snapshot.failover.as_ref().is_some_and(|round| round.is_complete);
 
-    let result = |check: AnyCheck| {
-        let lacks_round = matches!(check, AnyCheck::Failover(_)) && !has_failover_results;
-        let needs_reports = check.scope() == Scope::Node || is_among(FROM_REPORTS, check);
-        let needs_voters = matches!(check, AnyCheck::Shared(Check::VoterDown | Check::FewVoters))
-            && snapshot.reports.len() > 1;
+    let result = |check: Check| {
+        let lacks_round = check.scope() == Scope::Failover && !has_failover_results;
+        let needs_reports =
+            matches!(check.scope(), Scope::Node | Scope::Failover) || FROM_REPORTS.contains(&check);
+        let needs_voters =
+            matches!(check, Check::VoterDown | Check::FewVoters) && snapshot.reports.len() > 1;
         let lacks_voters = needs_voters && snapshot.view.voters.is_empty();
 
         if snapshot.problems().iter().any(|problem| problem.check == check) {
@@ -168,8 +162,7 @@ pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
         }
     };
 
-    let all = AnyCheck::shared().chain(FailoverCheck::ALL.iter().copied().map(AnyCheck::from));
-    let mut rows: Vec<_> = all.map(|check| (check, result(check))).collect();
+    let mut rows: Vec<_> = Check::ALL.iter().map(|&check| (check, result(check))).collect();
     rows.sort_by_key(|(_, result)| *result != "failed");
     query.page(rows.into_iter(), &[], |(check, result)| {
         json!({

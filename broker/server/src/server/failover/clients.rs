@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use millrace_config::{ListenerSecurity, Statics, View};
-use millrace_net::messages::api_versions::FindingReport;
 use millrace_replication::Image;
 use millrace_replication::image::Endpoint;
 use millrace_shard::listener_tls::ListenerTls;
@@ -13,7 +12,7 @@ use millrace_shard::listener_tls::replacement::{NodeUse, OwnTrust};
 use millrace_shard::settings::{common, topic_config};
 use millrace_shard::setup::Setup;
 use millrace_status::Check;
-use millrace_status::failover::FailoverCheck;
+use millrace_status::report::FindingReport;
 use millrace_text::host_and_port;
 use millrace_uring::sys;
 
@@ -69,7 +68,8 @@ pub(super) fn check_issuers(setup: &Setup, peers: &BTreeMap<i32, Reached>) -> Ve
     for (name, tls) in listeners {
         let issuer = tls.certificate().issuer;
         let differing = peers.iter().find(|(_, reached)| {
-            common::issuer_in(&reached.settings, name).is_some_and(|other| other != issuer)
+            let mut issuers = reached.report.iter().flat_map(|report| &report.issuers);
+            issuers.any(|other| other.listener == name && other.issuer != issuer)
         });
 
         let reference = match (OwnTrust::of(tls, sys::now().wall), differing) {
@@ -80,7 +80,7 @@ pub(super) fn check_issuers(setup: &Setup, peers: &BTreeMap<i32, Reached>) -> Ve
             (Some(OwnTrust::UnknownCa), None) | (Some(OwnTrust::Accepted) | None, _) => continue,
         };
         let summary = format!("the CA of listener {name}, {issuer}, is not {reference}");
-        findings.push(finding(FailoverCheck::CertificateIssuerDiffers, summary));
+        findings.push(finding(Check::CertificateIssuerDiffers, summary));
     }
     findings
 }
@@ -94,7 +94,7 @@ pub(super) fn check_stored(setup: &Setup, image: &Image, statics: &Statics) -> V
     let mut findings = Vec::new();
     for (name, effective) in common::broker_listeners(setup, &restarted) {
         if configured.get(name).is_some_and(|own| has_overridden_users(own, &effective)) {
-            findings.push(finding(FailoverCheck::CredentialOverridden, format!("listener {name}")));
+            findings.push(finding(Check::CredentialOverridden, format!("listener {name}")));
         }
 
         if is_for_clients(setup, name)
@@ -106,7 +106,7 @@ pub(super) fn check_stored(setup: &Setup, image: &Image, statics: &Statics) -> V
                 "listener {name}: clients may refuse its new certificate, which is from another \
                  CA; if they trust that CA, add it to the listener's trust store"
             );
-            findings.push(finding(FailoverCheck::RestartWouldFail, summary));
+            findings.push(finding(Check::RestartWouldFail, summary));
         }
     }
     findings

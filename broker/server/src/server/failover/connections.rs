@@ -13,13 +13,14 @@ use std::{fmt, io, thread};
 
 use millrace_client::{Client, Connection, Security};
 use millrace_config::{View, drill};
-use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, SettingReport};
+use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller};
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::Image;
 use millrace_shard::greeting;
 use millrace_shard::metrics::cluster::ClusterView;
 use millrace_shard::setup::Setup;
-use millrace_shard::shared::failover::PEER_REQUEST_NAME;
+use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::report::PeerReport;
 use millrace_text::host_and_port;
 
 /// The time for one connection. It is below the default `--timeout` of `doctor`.
@@ -131,7 +132,7 @@ pub(super) enum DialError {
 pub(super) enum Access {
     /// A voter and its authorizer accept the connection as a node's.
     Confirmed,
-    /// The peer does not confirm that. Apache Kafka and earlier versions never do.
+    /// The peer does not confirm that. Apache Kafka never does.
     Unconfirmed,
 }
 
@@ -140,7 +141,7 @@ pub(super) struct Reached {
     pub access: Access,
     pub ip: IpAddr,
     /// The peer's common settings and identities. Apache Kafka and earlier versions send none.
-    pub settings: Vec<SettingReport>,
+    pub report: Option<PeerReport>,
 }
 
 /// Runs each connection on a thread of its own.
@@ -179,7 +180,7 @@ impl Dialer {
         let run = move || {
             let result = dial(&target, &security, client_id).and_then(|(mut client, reached)| {
                 progress.store(true, Ordering::Relaxed);
-                Ok(Reached { settings: request_settings(&mut client, padding_bytes)?, ..reached })
+                Ok(Reached { report: request_report(&mut client, padding_bytes)?, ..reached })
             });
             // The receiver is gone after the timeout.
             let _ = sender.send(result);
@@ -237,22 +238,20 @@ fn dial(
     // A node reports its clock only to an authorized node.
     let is_confirmed = target.is_voter && response.clock_ms != 0;
     let access = if is_confirmed { Access::Confirmed } else { Access::Unconfirmed };
-    Ok((client, Reached { access, ip, settings: Vec::new() }))
+    Ok((client, Reached { access, ip, report: None }))
 }
 
-fn request_settings(
+fn request_report(
     client: &mut Client,
     padding_bytes: usize,
-) -> Result<Vec<SettingReport>, DialError> {
-    let response = client.call(&ApiVersionsRequest {
-        client_software_name: PEER_REQUEST_NAME.to_owned(),
-        padding: " ".repeat(padding_bytes),
-        ..greeting()
-    })?;
+) -> Result<Option<PeerReport>, DialError> {
+    let padding = " ".repeat(padding_bytes);
+    let request = StatusRequest { padding, ..StatusRequest::new(ReportKind::Peer) };
+    let response = client.call(&request.within(greeting()))?;
 
     if response.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
         return Err(DialError::NotANode);
     }
     millrace_client::Error::check(client.address(), response.error_code, None)?;
-    Ok(response.report.settings)
+    Ok(response.report.and_then(|report| report.peer))
 }

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
-use millrace_net::messages::api_versions::FindingReport;
 use millrace_shard::setup::{METADATA_DIRECTORY, Setup};
 use millrace_status::Check;
+use millrace_status::report::FindingReport;
 
 use super::{connections, finding};
 

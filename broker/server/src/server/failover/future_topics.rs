@@ -4,14 +4,14 @@ use millrace_config::{View, setting};
 use millrace_replication::Image;
 use millrace_shard::OFFSETS_TOPIC;
 use millrace_share::SHARE_STATE_TOPIC;
-use millrace_status::failover::FailoverCheck;
+use millrace_status::Check;
 use millrace_transactions::TRANSACTION_TOPIC;
 
 /// A smaller cluster cannot survive the loss of a node with any settings.
 const NODES_MIN: i32 = 3;
 
 /// Returns the failed checks with their summaries, for a cluster of this many brokers.
-pub(super) fn check(view: &View<'_>, image: &Image, brokers: i32) -> Vec<(FailoverCheck, String)> {
+pub(super) fn check(view: &View<'_>, image: &Image, brokers: i32) -> Vec<(Check, String)> {
     let mut findings = Vec::new();
     if brokers < NODES_MIN {
         return findings;
@@ -38,7 +38,7 @@ pub(super) fn check(view: &View<'_>, image: &Image, brokers: i32) -> Vec<(Failov
             let summary = format!(
                 "{topic} would have {replicas} replicas ({factor}), and {min_isr} is {required}"
             );
-            findings.push((FailoverCheck::InternalTopicNoSpare, summary));
+            findings.push((Check::InternalTopicNoSpare, summary));
         }
     }
 
@@ -49,7 +49,7 @@ pub(super) fn check(view: &View<'_>, image: &Image, brokers: i32) -> Vec<(Failov
         let summary = format!(
             "default.replication.factor is {replicas}, and {default_min_isr} is {required}"
         );
-        findings.push((FailoverCheck::DefaultNoSpareReplica, summary));
+        findings.push((Check::DefaultNoSpareReplica, summary));
     }
     findings
 }
@@ -62,10 +62,10 @@ mod tests {
 
     #[test]
     fn a_factor_that_does_not_exceed_its_minimum_isr_is_reported_from_three_brokers() {
-        let internal = FailoverCheck::InternalTopicNoSpare;
+        let internal = Check::InternalTopicNoSpare;
         for (setting, brokers, expected) in [
             (("default.replication.factor", "3"), 3, None),
-            (("default.replication.factor", "2"), 3, Some(FailoverCheck::DefaultNoSpareReplica)),
+            (("default.replication.factor", "2"), 3, Some(Check::DefaultNoSpareReplica)),
             (("offsets.topic.replication.factor", "1"), 3, Some(internal)),
             (("offsets.topic.replication.factor", "1"), 2, None),
             (("transaction.state.log.min.isr", "3"), 5, Some(internal)),

@@ -12,14 +12,12 @@ use millrace_net::messages::api_versions::{
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{feature_level, supported_features};
-use millrace_status::{failover, logins};
+use millrace_status::protocol::StatusRequest;
 
 use crate::api::Handler;
 use crate::api::table::{self, HANDLED, Handled};
 use crate::metadata::MetadataMessage;
-use crate::metrics::report::ReportKind;
 use crate::network::{ReplyTo, Request};
-use crate::shared::failover::PEER_REQUEST_NAME;
 use crate::upkeep::SpaceMessage;
 
 /// The first version that has the name and the version of the client's software.
@@ -57,7 +55,7 @@ impl Handler<'_> {
         }
 
         let body: ApiVersionsRequest = request.decode()?;
-        let report_kind = ReportKind::requested_by(&body);
+        let status_request = StatusRequest::carried_by(&body)?;
         let name = body.client_software_name;
         let software_version = body.client_software_version;
         let is_named = is_software_name(&name) && is_software_name(&software_version);
@@ -75,21 +73,8 @@ impl Handler<'_> {
             return Ok(());
         }
 
-        // `doctor` and the admin ports of other nodes request reports in private tagged fields.
-        if let Some(kind) = report_kind {
-            self.report_node(&request.to, kind);
-            return Ok(());
-        }
-        if name == failover::REQUEST_NAME {
-            self.report_failover(&request.to);
-            return Ok(());
-        }
-        if name == PEER_REQUEST_NAME {
-            self.report_to_peer(&request.to, body.padding);
-            return Ok(());
-        }
-        if name == logins::REQUEST_NAME {
-            self.report_logins(&request.to);
+        if let Some(status_request) = status_request {
+            self.handle_status(&request.to, status_request);
             return Ok(());
         }
 
@@ -99,8 +84,7 @@ impl Handler<'_> {
         if is_node && body.disk_report.broker_id != ANY_NODE {
             self.cx.send(ShardId(0), SpaceMessage::Report(Box::new(body.disk_report)));
         }
-        // Padding marks the check of a witness: another broker that tests if this one is reachable.
-        if !body.padding.is_empty() && is_node {
+        if is_node && body.is_witness {
             self.cx.send(ShardId(0), MetadataMessage::Witnessed);
         }
 

@@ -1,42 +1,33 @@
-//! Responds to the ApiVersions request with which `millrace user` finds the logins other than SCRAM.
+//! Responds to the request with which `millrace user` finds the logins other than SCRAM.
 
 use std::collections::BTreeSet;
 
 use millrace_authorizer::Operation;
-use millrace_net::ErrorCode;
-use millrace_net::messages::api_versions::{ApiVersionsResponse, NodeReport, SettingReport};
 use millrace_sasl::Mechanism;
-use millrace_status::logins::LoginKind;
+use millrace_status::protocol::StatusResponse;
+use millrace_status::report::{LoginKind, LoginReport};
 
 use crate::api::Handler;
-use crate::network::{Need, ReplyTo};
+use crate::metrics::report;
+use crate::network::ReplyTo;
 use crate::settings::common::broker_listeners;
 
 impl Handler<'_> {
-    /// Lists user names without their passwords. The list of SCRAM users needs the same permission.
+    /// Lists user names without their passwords.
     pub(super) fn report_logins(&mut self, to: &ReplyTo) {
-        if !self.may_request_report(to, Need::Either(Operation::Alter, Operation::Describe)) {
-            return self.refuse_report(to, ErrorCode::ClusterAuthorizationFailed);
-        }
-
         let setup = &self.cx.setup;
-        let mut settings = Vec::new();
-        let mut add = |kind: LoginKind, user: &str, listener: Option<&str>| {
-            let value = listener.map(str::to_owned);
-            settings.push(SettingReport {
-                name: user.to_owned(),
-                value,
-                source: kind.name().to_owned(),
-            });
+        let mut report = report::empty(setup);
+        let mut add = |kind, user: &str, listener: &str| {
+            report.logins.push(LoginReport::new(kind, user, listener));
         };
 
         for (listener, security) in broker_listeners(setup, &self.cx.view()) {
             let Some(sasl) = security.sasl else { continue };
             for user in sasl.users.keys() {
-                add(LoginKind::Plain, user, Some(listener));
+                add(LoginKind::Plain, user, listener);
             }
             if sasl.bearer.is_some() {
-                add(LoginKind::Bearer, "", Some(listener));
+                add(LoginKind::Bearer, "", listener);
             }
         }
 
@@ -47,7 +38,7 @@ impl Handler<'_> {
                 && matches!(login.mechanism, Mechanism::Scram(_))
                 && self.cx.has_peers
             {
-                add(LoginKind::OwnScram, &login.user, Some(listener));
+                add(LoginKind::OwnScram, &login.user, listener);
             }
         }
 
@@ -58,11 +49,10 @@ impl Handler<'_> {
             for owner in
                 valid.filter_map(|token| token.owner.strip_prefix("User:")).collect::<BTreeSet<_>>()
             {
-                add(LoginKind::DelegationToken, owner, None);
+                add(LoginKind::DelegationToken, owner, "");
             }
         }
 
-        let report = NodeReport { settings, ..self.empty_report() };
-        self.reply(to, &ApiVersionsResponse { report, ..Default::default() });
+        self.reply(to, &StatusResponse::of(report));
     }
 }

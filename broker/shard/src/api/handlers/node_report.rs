@@ -1,17 +1,18 @@
-//! Adds this node's report to an ApiVersions response, for `doctor` or another node's admin port.
+//! Responds to a request for this node's report, from the CLI or from another node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use millrace_authorizer::Operation;
 use millrace_io::{Completion, Computed, Op, Token, Work};
-use millrace_net::ErrorCode;
-use millrace_net::messages::api_versions::{ApiVersionsResponse, NodeReport};
+use millrace_net::messages::api_versions::ApiVersionsResponse;
+use millrace_net::{ErrorCode, Message};
+use millrace_status::protocol::{ReportKind, StatusRequest, StatusResponse};
 use millrace_wire::Writer;
 
 use crate::api::Handler;
 use crate::context::{MessageBatch, TokenOwner};
-use crate::metrics::report::ReportKind;
+use crate::metrics::report;
 use crate::network::{Need, NetworkMessage, ReplyTo};
 
 /// The most reports that a shard has built at a time.
@@ -25,44 +26,78 @@ pub(crate) struct NodeReports {
 }
 
 impl Handler<'_> {
-    /// Builds and encodes the report on another thread, because it lists every replica.
-    pub(super) fn report_node(&mut self, to: &ReplyTo, kind: ReportKind) {
-        let setup = &self.cx.setup;
-        let listener = self.network.listener_of(self.cx, to.client);
-        let is_node_listener = listener.is_some_and(|listener| {
-            listener.name == setup.inter_broker || listener.name == setup.quorum_listener()
-        });
-        let may = |operation| self.network.may_cluster(to.client, operation);
-        let is_allowed = self.network.has_logged_in(to.client)
-            && !self.network.is_locked_out(self.cx, to.client)
-            && match kind {
-                // DescribeLogDirs names all partitions with the same permission.
-                ReportKind::Health => may(Operation::Describe),
-                // These show paths, limits and addresses, as a broker's settings do.
-                ReportKind::Host | ReportKind::Usage => may(Operation::DescribeConfigs),
-                // While a cluster changes its inter-broker listener, nodes also use another one.
-                ReportKind::Figures => {
-                    is_node_listener && may(Operation::ClusterAction)
-                        || self.network.has_node_identity(self.cx, to.client)
-                }
-                // Details include the audit log, and without ACLs every user has ClusterAction.
-                ReportKind::Details => self.network.has_node_identity(self.cx, to.client),
-            };
-
-        let reports = &mut self.api.reports;
-        if !is_allowed {
+    pub(super) fn handle_status(&mut self, to: &ReplyTo, request: StatusRequest) {
+        // A newer version may request more, and takes a missing report as unknown.
+        let Some(kind) = request.known_kind() else {
+            return self.reply(to, &ApiVersionsResponse::default());
+        };
+        if !self.may_request_report(to, kind) {
             return self.refuse_report(to, ErrorCode::ClusterAuthorizationFailed);
-        } else if reports.waiting.len() >= REPORTS_MAX {
+        }
+
+        match kind {
+            ReportKind::Failover => self.report_failover(to),
+            ReportKind::Peer => self.report_to_peer(to, request.padding),
+            ReportKind::Logins => self.report_logins(to),
+            ReportKind::Health
+            | ReportKind::Figures
+            | ReportKind::Details
+            | ReportKind::Host
+            | ReportKind::Usage
+            | ReportKind::Storage => self.report_published(to, kind, request.topics),
+        }
+    }
+
+    /// Whether the client has logged in, and has the permission for this kind of report.
+    fn may_request_report(&self, to: &ReplyTo, kind: ReportKind) -> bool {
+        if !self.network.has_logged_in(to.client) || self.network.is_locked_out(self.cx, to.client)
+        {
+            return false;
+        }
+
+        let may = |operation| self.network.may_cluster(to.client, operation);
+        let may_either = |one, other| self.network.is_granted(to.client, Need::Either(one, other));
+        match kind {
+            // DescribeLogDirs names all partitions with the same permission.
+            ReportKind::Health | ReportKind::Storage => may(Operation::Describe),
+            // These show paths, limits and addresses, as a broker's settings do.
+            ReportKind::Host | ReportKind::Usage => may(Operation::DescribeConfigs),
+            ReportKind::Failover => {
+                may_either(Operation::ClusterAction, Operation::DescribeConfigs)
+            }
+            // The list of SCRAM users needs the same permission.
+            ReportKind::Logins => may_either(Operation::Alter, Operation::Describe),
+            // A refusal shows the other node that it could not replicate from this one.
+            ReportKind::Peer => may(Operation::ClusterAction),
+            // While a cluster changes its inter-broker listener, nodes also use another one.
+            ReportKind::Figures => {
+                let setup = &self.cx.setup;
+                let listener = self.network.listener_of(self.cx, to.client);
+                let is_node_listener = listener.is_some_and(|listener| {
+                    listener.name == setup.inter_broker || listener.name == setup.quorum_listener()
+                });
+                is_node_listener && may(Operation::ClusterAction)
+                    || self.network.has_node_identity(self.cx, to.client)
+            }
+            // Details include the audit log, and without ACLs every user has ClusterAction.
+            ReportKind::Details => self.network.has_node_identity(self.cx, to.client),
+        }
+    }
+
+    /// Builds and encodes the report on another thread, because it may list every replica.
+    fn report_published(&mut self, to: &ReplyTo, kind: ReportKind, topics: Vec<String>) {
+        let reports = &mut self.api.reports;
+        if reports.waiting.len() >= REPORTS_MAX {
             return self.refuse_report(to, ErrorCode::ThrottlingQuotaExceeded);
         }
 
         reports.seq = reports.seq.wrapping_add(1);
         reports.waiting.insert(reports.seq, *to);
 
-        let work = Work::new((Arc::clone(setup), to.version, kind), |(setup, version, kind)| {
+        let input = (Arc::clone(&self.cx.setup), to.version, kind, topics);
+        let work = Work::new(input, |(setup, version, kind, topics)| {
             let mut body = Writer::new();
-            ApiVersionsResponse { report: kind.build(&setup), ..Default::default() }
-                .encode(&mut body, version);
+            StatusResponse::of(report::build(&setup, kind, &topics)).encode(&mut body, version);
             body.into_vec()
         });
         self.cx
@@ -87,22 +122,6 @@ impl Handler<'_> {
         match result.ok().and_then(Computed::take::<Vec<u8>>) {
             Some(body) => self.network.reply_with(self.cx, &to, |writer, _| writer.raw(&body)),
             None => self.refuse_report(&to, ErrorCode::UnknownServerError),
-        }
-    }
-
-    /// Whether the client has logged in and has this permission.
-    pub(super) fn may_request_report(&self, to: &ReplyTo, need: Need) -> bool {
-        self.network.has_logged_in(to.client)
-            && !self.network.is_locked_out(self.cx, to.client)
-            && self.network.is_granted(to.client, need)
-    }
-
-    /// Returns a report that only identifies this node.
-    pub(super) fn empty_report(&self) -> NodeReport {
-        NodeReport {
-            release: env!("CARGO_PKG_VERSION").to_owned(),
-            node_id: self.cx.setup.node_id,
-            ..NodeReport::default()
         }
     }
 

@@ -8,7 +8,7 @@ use millrace_status::storage::Stage;
 
 use super::{Candidate, RETRY_MS, URGENT_CHECK_MS};
 use crate::context::Context;
-use crate::metrics::savings::StageBytes;
+use crate::metrics::storage::StageBytes;
 use crate::replicas::Partition;
 use crate::replicas::sizes::saved_bytes;
 use crate::shared::limits::{DiskSavings, Room};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use millrace_engine::Offset;
 use millrace_io::Mono;
 use millrace_net::messages::api_versions::{
-    ApiVersionsRequest, DiskDeletion, DiskReport, DiskShortage, ShortenedReplica,
+    ApiVersionsRequest, ArrivingReplica, DiskDeletion, DiskReport, DiskShortage,
 };
 use millrace_replication::BrokerId;
 use millrace_replication::image::Partition;
@@ -75,8 +75,8 @@ impl Peers {
         let received = self.received.entry(broker).or_default();
         received.previous_at = received.at;
         received.at = cx.now.mono;
-        if let Some(arriving) = report.shortened {
-            let id = |replica: &ShortenedReplica| PartitionId::new(replica.topic_id, replica.index);
+        if let Some(arriving) = report.arriving {
+            let id = |replica: &ArrivingReplica| PartitionId::new(replica.topic_id, replica.index);
             received.arriving = arriving.iter().map(id).collect();
         }
         std::mem::replace(&mut received.disks, report.disks) != received.disks
@@ -199,12 +199,11 @@ impl Peers {
             }
             recipient.sent_disks = disks.to_vec();
 
-            let replica =
-                |id: PartitionId| ShortenedReplica { topic_id: id.topic, index: id.index };
+            let replica = |id: PartitionId| ArrivingReplica { topic_id: id.topic, index: id.index };
             let disk_report = DiskReport {
                 broker_id: cx.setup.node_id,
                 disks: disks.to_vec(),
-                shortened: is_complete.then(|| arriving.clone().map(replica).collect()),
+                arriving: is_complete.then(|| arriving.clone().map(replica).collect()),
                 deletions: std::mem::take(&mut recipient.deletions).into_values().collect(),
             };
             // The greeting of a channel has request number 0.

@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_net::messages::api_versions::TopicUsage;
+use millrace_status::report::TopicUsage;
 use millrace_status::rules::BatchRates;
 
 use super::load::{NodeLoad, rate};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use indicatif::DecimalBytes;
-use millrace_net::messages::api_versions::{ConnectionUsage, TopicUsage, UsageReport};
+use millrace_status::report::{ConnectionUsage, TopicUsage, UsageReport};
 
 /// What a node did while it was watched.
 #[derive(Clone, Debug, Default)]
@@ -162,7 +162,7 @@ pub(super) fn rate(bytes_per_second: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use millrace_net::messages::api_versions::ShardUsage;
+    use millrace_status::report::ShardUsage;
 
     use super::*;
 

@@ -1,0 +1,5 @@
+//! Generates the `records` module from the files in `schema/`.
+
+fn main() {
+    millrace_codegen::build();
+}

@@ -26,14 +26,12 @@ pub enum Condition {
     Damaged = 5,
     /// The partition's tier is read-only, and the replica has its whole log on disk.
     Downloaded = 6,
-    /// An earlier version wants to follow, so that it can shorten the replica. The controller ignores this.
-    ShortOfSpace = 7,
 }
 
 impl Condition {
     /// Whether the condition can last indefinitely, although the controller has acted on it.
     pub const fn is_lasting(self) -> bool {
-        matches!(self, Self::Downloaded | Self::ShortOfSpace)
+        matches!(self, Self::Downloaded)
     }
 
     /// The condition with this wire value, if this version knows it.
@@ -47,7 +45,6 @@ impl Condition {
             4 | 8 => Some(Self::Incomplete),
             5 => Some(Self::Damaged),
             6 => Some(Self::Downloaded),
-            7 => Some(Self::ShortOfSpace),
             _ => None,
         }
     }

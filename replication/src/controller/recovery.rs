@@ -63,13 +63,7 @@ impl ClusterState {
                 if report.condition == Condition::Damaged {
                     self.reports.damaged.insert((key, broker));
                 }
-                if report.condition != Condition::ShortOfSpace {
-                    self.reports
-                        .by_partition
-                        .entry(key)
-                        .or_default()
-                        .insert(broker, (epoch, report));
-                }
+                self.reports.by_partition.entry(key).or_default().insert(broker, (epoch, report));
                 // This makes the next `plan_recovery` evaluate the report at once.
                 self.reports.next_check_ms = 0;
             }

@@ -10,7 +10,7 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=/dev/null
 . "$here/kafka/env.sh"
-script=upgrade.py release=fdbc1fc
+script=upgrade.py release=8395131f
 if [ "${1:-}" = --tiered ]; then
     script=upgrade_tiered.py release=8944e7d
     shift

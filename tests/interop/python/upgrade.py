@@ -17,6 +17,7 @@ from nodes import MILLRACE, numbers, play
 
 OLD = os.environ["OLD_MILLRACE"]
 PARTITIONS = range(3)
+GATE = "/failover?ignore=settings-differ"
 
 
 class Load:
@@ -111,13 +112,15 @@ def retry(call, *arguments):
     return call(*arguments, 30)
 
 
-def roll(it, load, program, after_each=lambda: None):
+def roll(it, load, program, after_each=lambda: None, has_gate=False):
     """Restarts the nodes with `program`, one at a time. Both producers must make progress after each."""
     for node in it.nodes:
         it.checks.true(f"node {node.id} stops cleanly", node.stop())
         node.program = program
         node.launch()
         load.wait("the cluster can spare a node", lambda: all(other.get("/insync") for other in it.nodes))
+        if has_gate:
+            load.wait("the runbook's gate opens", lambda: all(other.get(GATE) for other in it.nodes))
         due = len(load.committed) + 10
         load.wait("transactions commit", lambda due=due: len(load.committed) >= due)
         after_each()
@@ -152,7 +155,7 @@ def rolling_upgrade(it):
     load = Load(it)
     load.wait("transactions commit", lambda: load.committed)
     for program in (MILLRACE, OLD, MILLRACE):
-        roll(it, load, program)
+        roll(it, load, program, has_gate=True)
     subprocess.run(
         [f"{INTEROP}/kafka/tool.sh", "kafka-features", "--bootstrap-server", it.nodes[0].address, "upgrade",
          "--feature", "eligible.leader.replicas.version=1", "--feature", "share.version=1",

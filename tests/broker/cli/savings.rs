@@ -1,6 +1,8 @@
 //! What segment compression saves: its prediction, and the sizes that commands and the page show.
 
 use millrace_engine::{ProducerId, ProducerStamp};
+use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_status::protocol::{ReportKind, StatusRequest};
 use serde_json::Value;
 
 use super::analysis::{change, line, start};
@@ -108,6 +110,30 @@ fn describe_and_the_page_show_the_saving_and_retention_counts_original_bytes() {
     // The files are smaller than this limit, but their records are not.
     let output = broker.run(&["topic", "alter", "t", "--set", "retention.bytes=900000"], b"");
     assert!(text(&output.stderr).contains("it now deletes up to"), "{output:?}");
+}
+
+#[test]
+fn a_report_of_storage_has_only_the_requested_topics() {
+    let broker = start();
+    for topic in ["a", "b"] {
+        broker.query(&format!("topic create {topic} -c retention.ms=3600000"));
+    }
+
+    let reported = |names: &[&str]| -> Vec<String> {
+        let topics = names.iter().map(|name| (*name).to_owned()).collect();
+        let request = StatusRequest { topics, ..StatusRequest::new(ReportKind::Storage) };
+        let greeting = ApiVersionsRequest {
+            client_software_name: "test".to_owned(),
+            client_software_version: "1".to_owned(),
+            ..Default::default()
+        };
+
+        let report =
+            broker.connect().request(&request.within(greeting), 3).unwrap().report.unwrap();
+        report.storage.unwrap().topics.into_iter().map(|topic| topic.name).collect()
+    };
+    wait_until("both are tallied", || reported(&["b", "a"]) == ["a", "b"]);
+    assert_eq!(reported(&["b", "b", "missing"]), ["b"]);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! controller validates the values that it stores. Parsing follows Kafka's `ConfigDef`: values are
 //! trimmed, booleans are case-insensitive, and lists are split at commas.
 
-pub use millrace_properties::split_list;
+use millrace_properties::split_list;
 
 /// The type of a configuration's value. The discriminants are those of DescribeConfigs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,7 +26,6 @@ mod types;
 pub mod visits;
 
 pub use image::{Image, ImageDelta, ImageDraft, ReplayError};
-pub use millrace_wire::SecurityProtocol;
 pub use principal::Principal;
 pub use record::{Record, RecordError};
 pub use types::{BrokerId, ConfigResource, ResourceType, directory};

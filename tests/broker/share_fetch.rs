@@ -8,7 +8,6 @@ use std::assert_matches;
 use std::ops::Range;
 use std::path::Path;
 
-use millrace_client::share::Acknowledgement::{self, Accept, Reject, Release};
 use millrace_client::share::{ShareOutcome, ShareSession};
 use millrace_config::offset_reset::OffsetReset;
 use millrace_engine::{BatchBuilder, BatchIter, BatchSpec, OpenBatch, ProducerStamp};
@@ -25,6 +24,7 @@ use millrace_net::messages::metadata::MetadataRequest;
 use millrace_net::messages::read_share_group_state::{self as read, ReadShareGroupStateRequest};
 use millrace_net::messages::share_fetch::ShareFetchRequest;
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use millrace_net::share_fetch::Acknowledgement::{self, Accept, Reject, Release};
 use millrace_requests as requests;
 use millrace_wire::{PartitionId, Uuid};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millrace_engine::{BatchIter, Offset};
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
 use millrace_replication::controller::tier;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::PartitionId;

@@ -11,10 +11,11 @@ use std::sync::mpsc::Sender;
 
 use anyhow::{Context as _, Result, anyhow};
 use millrace_client::error_name;
-use millrace_client::share::{Acknowledgement, ShareOutcome, ShareSession};
+use millrace_client::share::{ShareOutcome, ShareSession};
 use millrace_engine::BatchIter;
 use millrace_net::header::{read_response, request_frame};
 use millrace_net::messages::share_fetch::ShareFetchRequest;
+use millrace_net::share_fetch::Acknowledgement;
 use millrace_uring::sys::{self, Poller};
 use millrace_wire::PartitionId;
 

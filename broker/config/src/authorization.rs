@@ -8,9 +8,10 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::AuthorizerConfig;
+use millrace_replication::Principal;
 use millrace_replication::config_key::parse_bool;
-use millrace_replication::{Principal, SecurityProtocol};
 use millrace_status::Check;
+use millrace_wire::SecurityProtocol;
 
 use super::key::TextKey;
 use super::layers::ConfigError;

@@ -7,7 +7,8 @@
 
 use std::path::PathBuf;
 
-use millrace_replication::config_key::{parse_bool, split_list};
+use millrace_properties::split_list;
+use millrace_replication::config_key::parse_bool;
 use millrace_sasl::jaas::Entry;
 use millrace_sasl::jwt::Rules;
 use millrace_sasl::{Mechanism, Secret};

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use millrace_replication::SecurityProtocol;
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
+use millrace_wire::SecurityProtocol;
 
 use super::key::{ListKey, SettingKey, TextKey};
 use super::layers::ConfigError;

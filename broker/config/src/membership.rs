@@ -13,8 +13,6 @@ use super::peers::PeerConfig;
 use super::view::View;
 use crate::setting;
 
-pub use millrace_text::host_and_port;
-
 const VOTERS: ListKey = setting!("controller.quorum.voters");
 const JOIN: ListKey = setting!("millrace.join");
 const SERVERS: ListKey = setting!("controller.quorum.bootstrap.servers");

@@ -5,8 +5,8 @@
 //! the `username` and `password` of its login module. `sasl.mechanism.controller.protocol` and
 //! `sasl.mechanism.inter.broker.protocol` select the mechanism.
 
-use millrace_replication::SecurityProtocol;
 use millrace_sasl::{Mechanism, Secret};
+use millrace_wire::SecurityProtocol;
 
 use super::key::TextKey;
 use super::layers::ConfigError;

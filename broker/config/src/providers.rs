@@ -8,7 +8,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
 use millrace_text::decode::{DecodeError, decode, decode_properties};
 use millrace_text::pattern::{DEFAULT_COMPILED_BYTES_MAX, compile_anchored};
 use regex::Regex;

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millrace_replication::SecurityProtocol;
 use millrace_tls::ClientAuth;
+use millrace_wire::SecurityProtocol;
 
 use super::layers::ConfigError;
 use super::sasl::SaslConfig;

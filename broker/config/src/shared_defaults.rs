@@ -12,7 +12,7 @@
 
 use std::cmp::Reverse;
 
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
 use millrace_replication::defaults::{self, Declaration, MinIsr};
 use millrace_replication::image::{BrokerRegistration, FeatureRange};
 use millrace_replication::record::ConfigRecord;

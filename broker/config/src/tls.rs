@@ -7,13 +7,13 @@
 use std::path::{Path, PathBuf};
 
 use millrace_io::WallMs;
-use millrace_replication::SecurityProtocol;
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
 use millrace_sasl::Secret;
 use millrace_tls::keystore::{KeystoreError, Passwords, read_key, read_trusted};
 use millrace_tls::{
     Acceptor, AcceptorError, Certificate, ClientAuth, Clock, Connector, HostCheck, Rules, Settings,
 };
+use millrace_wire::SecurityProtocol;
 
 use super::key::{ListKey, SettingKey, TextKey};
 use super::layers::ConfigError;

@@ -1,6 +1,7 @@
 //! The typed configuration of a topic: its overrides, resolved over the broker's layers.
 
-use millrace_replication::config_key::{parse_bool, split_list};
+use millrace_properties::split_list;
+use millrace_replication::config_key::parse_bool;
 use millrace_replication::image::Overrides;
 
 use super::key::{FLAG, FRACTION, NUMBER, value_type};

@@ -2,7 +2,8 @@
 
 use std::borrow::Cow;
 
-use millrace_replication::config_key::{ConfigKey, parse_bool, split_list};
+use millrace_properties::split_list;
+use millrace_replication::config_key::{ConfigKey, parse_bool};
 use millrace_replication::defaults::MinIsr;
 use millrace_replication::image::Overrides;
 use millrace_replication::{BrokerId, Image};

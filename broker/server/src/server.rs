@@ -23,10 +23,11 @@ use std::sync::{Arc, Barrier, OnceLock};
 use millrace_config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View, setting};
 use millrace_io::ShardId;
 use millrace_logging::target;
+use millrace_quorum::METADATA_DIRECTORY;
 use millrace_replication::image::Endpoint;
 use millrace_shard::setup::{
-    BoundListener, ClientLimits, HostInfo, METADATA_DIRECTORY, OffsetFileIntervals, SecurityConfig,
-    Setup, SharedState, StorageConfig, TopicPolicy,
+    BoundListener, ClientLimits, HostInfo, OffsetFileIntervals, SecurityConfig, Setup, SharedState,
+    StorageConfig, TopicPolicy,
 };
 use millrace_shard::shared::descriptors::Descriptors;
 use millrace_shard::shared::memory::Memory;

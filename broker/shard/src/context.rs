@@ -64,6 +64,7 @@ use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{BufferPool, Mono, Now, Op, ShardId, WallMs};
 use millrace_net::ErrorCode;
+use millrace_quorum::METADATA_DIRECTORY;
 use millrace_replication::image::Partition;
 use millrace_replication::placement::{Availability, FullDirs, is_nearly_full};
 use millrace_replication::random::Random;
@@ -75,7 +76,7 @@ use crate::context::topics::Topics;
 use crate::metrics::counters::Counters;
 use crate::metrics::producer_ids::NewProducerIds;
 use crate::settings::topic_config;
-use crate::setup::{METADATA_DIRECTORY, METADATA_LEADER_EPOCH, Setup};
+use crate::setup::{METADATA_LEADER_EPOCH, Setup};
 
 /// The lifecycle phase of a shard, from its creation to the end of its thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

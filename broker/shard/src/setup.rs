@@ -326,7 +326,6 @@ impl Setup {
     }
 }
 
-pub use millrace_quorum::METADATA_DIRECTORY;
 /// The first leader epoch of a standalone node's metadata log. With one voter there are no
 /// elections. A log that a Kafka controller wrote continues in its last epoch.
 pub const METADATA_LEADER_EPOCH: i32 = 1;

@@ -19,8 +19,7 @@ use millrace_net::messages::offset_commit::{
 };
 use millrace_net::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use millrace_net::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use millrace_net::subscription::{self, Subscription};
-pub use millrace_net::subscription::{PartitionsByTopic, assigned_partitions};
+use millrace_net::subscription::{self, PartitionsByTopic, Subscription, assigned_partitions};
 use millrace_wire::Writer;
 
 use crate::{Client, Error, ErrorKind};

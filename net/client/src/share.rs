@@ -17,7 +17,7 @@ use millrace_net::messages::share_fetch::{
 use millrace_net::messages::share_group_heartbeat::{
     ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
-pub use millrace_net::share_fetch::Acknowledgement;
+use millrace_net::share_fetch::Acknowledgement;
 use millrace_net::share_fetch::{CLOSING_EPOCH, OPENING_EPOCH, next_epoch};
 use millrace_wire::{PartitionId, Uuid};
 

@@ -3,10 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use millrace_properties::split_list;
+
 use super::features::{ELR_VERSION, MIN_ISR};
 use super::names::check_topic_name;
 use super::{Context, Decision, Mode, Refusal, RefusalKind, count_occurrences, mirror, tier};
-use crate::config_key::{ConfigKey, ConfigKind, ConfigTables, UpdateMode, find_key, split_list};
+use crate::config_key::{ConfigKey, ConfigKind, ConfigTables, UpdateMode, find_key};
 use crate::image::{Image, Overrides};
 use crate::record::{ConfigRecord, PartitionChangeRecord, Record};
 use crate::types::{BrokerId, ConfigResource, ResourceType};

@@ -3,12 +3,13 @@
 //!
 //! The controller keeps its state in configuration records, so the log stays readable for Kafka.
 
+use millrace_properties::split_list;
 use millrace_wire::{PartitionId, Uuid};
 
 use super::configs::invalid_config;
 use super::partition_plan::RECOVERING;
 use super::{AlterResource, ClusterState, Context, Decision, Mode, Refusal, RefusalKind};
-use crate::config_key::{parse_bool, split_list};
+use crate::config_key::parse_bool;
 use crate::image::{FeatureRange, Image, Overrides};
 use crate::loss;
 use crate::random::Random;

@@ -7,13 +7,13 @@ use millrace_config::{
     ListenerSecurity, LogDir, PeerConfig, ReplicationConfig, Statics, TABLES, View,
 };
 use millrace_io::ShardId;
-use millrace_replication::SecurityProtocol;
 use millrace_shard::listener_tls::{ListenerTls, StoreFiles};
 use millrace_shard::setup::{
     BoundListener, ClientLimits, HostInfo, OffsetFileIntervals, SecurityConfig, Setup, SharedState,
     StorageConfig, TopicPolicy,
 };
 use millrace_shard::shared::memory::Memory;
+use millrace_wire::SecurityProtocol;
 use millrace_world::Disk;
 
 /// The broker's log directory.

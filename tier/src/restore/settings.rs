@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use millrace_io::WallMs;
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
 use millrace_replication::image::{Overrides, Topic};
 use millrace_replication::{BrokerId, Image};
 

@@ -1,6 +1,6 @@
 //! Applies the command-line flags to the static settings.
 
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
 
 use super::names::{stored_name, unknown_flag};
 use super::{ConfigError, Origin, Statics};

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
 use millrace_text::decode::decode;
 
 use super::{ConfigError, Inputs, Origin, Statics};

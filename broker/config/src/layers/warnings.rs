@@ -1,6 +1,7 @@
 //! Messages about settings that are valid but probably unintended.
 
-use millrace_replication::config_key::{Status, split_list};
+use millrace_properties::split_list;
+use millrace_replication::config_key::Status;
 
 use super::{Inputs, LISTENER_PREFIX, Origin, Setting, Statics, any_key, base_name};
 use crate::listeners::Listeners;

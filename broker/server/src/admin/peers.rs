@@ -9,7 +9,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use millrace_client::{Client, Connection, Error};
-use millrace_config::membership::host_and_port;
 use millrace_config::{View, drill};
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_replication::BrokerId;
@@ -19,6 +18,7 @@ use millrace_shard::metrics::topics::find_replica;
 use millrace_shard::setup::Setup;
 use millrace_status::protocol::{ReportKind, StatusRequest};
 use millrace_status::report::{NodeReport, ReplicaReport};
+use millrace_text::host_and_port;
 use millrace_wire::Uuid;
 
 /// How long a result is reused.

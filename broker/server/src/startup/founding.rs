@@ -16,12 +16,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use millrace_client::{Client, Error, Security, Stragglers, race};
-use millrace_config::membership::{NamedController, bootstrap_server, host_and_port};
+use millrace_config::membership::{NamedController, bootstrap_server};
 use millrace_config::{BrokerConfig, Listener, Loaded, PeerConfig, View};
 use millrace_logging::target;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
+use millrace_quorum::METADATA_DIRECTORY;
 use millrace_shard::greeting;
-use millrace_shard::setup::METADATA_DIRECTORY;
+use millrace_text::host_and_port;
 use millrace_uring::sys::block_stop_signals;
 use tracing::warn;
 

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use millrace_client::{Client, Error, ErrorKind, Security};
 use millrace_config::Membership;
-use millrace_config::membership::host_and_port;
 use millrace_engine::partition_metadata::{META_PROPERTIES_FILE, read_meta_properties};
 use millrace_net::ErrorCode;
 use millrace_net::messages::broker_registration::{BrokerRegistrationRequest, Feature};
+use millrace_quorum::METADATA_DIRECTORY;
 use millrace_quorum::election::FILE_NAME;
 use millrace_replication::controller::supported_features;
-use millrace_shard::setup::METADATA_DIRECTORY;
+use millrace_text::host_and_port;
 use millrace_uring::sys::block_stop_signals;
 use millrace_wire::Uuid;
 

@@ -12,11 +12,12 @@ use millrace_engine::checkpoint_file::{HIGH_WATERMARK_FILE, RECOVERY_POINT_FILE}
 use millrace_engine::partition_metadata::{
     META_PROPERTIES_FILE, MetaProperties, PARTITION_METADATA_FILE,
 };
+use millrace_quorum::METADATA_DIRECTORY;
 use millrace_wire::Uuid;
 
 use crate::context::checkpointed_shard;
 use crate::metadata::BOOTSTRAP_FILE;
-use crate::setup::{METADATA_DIRECTORY, Setup};
+use crate::setup::Setup;
 
 /// The number of digits of the base offset in a segment's file name.
 const SEGMENT_NAME_DIGITS: usize = 20;

@@ -4,10 +4,10 @@ use millrace_config::LogDir;
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
 use millrace_engine::wal::format::FormatError;
 use millrace_io::{IoError, IoErrorKind};
+use millrace_quorum::METADATA_DIRECTORY;
 
 use crate::lifecycle::membership::MembershipError;
 use crate::metadata::snapshot;
-use crate::setup::METADATA_DIRECTORY;
 
 /// A failure that ends startup. `path` is the log directory.
 #[derive(Debug, thiserror::Error)]

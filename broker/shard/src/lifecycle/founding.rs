@@ -11,10 +11,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millrace_config::membership::host_and_port;
 use millrace_logging::target;
 use millrace_net::messages::api_versions::Caller;
 use millrace_replication::Image;
+use millrace_text::host_and_port;
 use tracing::info;
 
 use crate::context::Control;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use millrace_engine::ShardCheckpoint;
 use millrace_io::task::Io;
+use millrace_quorum::METADATA_DIRECTORY;
 use millrace_quorum::election::{FILE_NAME, StoredElection};
 use millrace_replication::{Image, Record};
 
@@ -13,7 +14,7 @@ use crate::lifecycle::dirs::DirScan;
 use crate::lifecycle::errors::{StartError, optional};
 use crate::lifecycle::membership::check_static_voters;
 use crate::metadata::snapshot;
-use crate::setup::{METADATA_DIRECTORY, Setup};
+use crate::setup::Setup;
 use crate::shared::clock::STEP_FILE;
 
 /// The size limit of a text file. It allows for the offsets of several hundred thousand partitions.

@@ -8,12 +8,13 @@ use std::fmt;
 
 use millrace_config::ConfigError;
 use millrace_config::membership::NamedController;
+use millrace_quorum::METADATA_DIRECTORY;
 use millrace_quorum::election::{FILE_NAME, StoredElection};
 use millrace_replication::control::read_kraft_voters;
 use millrace_replication::{BrokerId, Image};
 
 use crate::metadata::has_quorum;
-use crate::setup::{METADATA_DIRECTORY, Setup};
+use crate::setup::Setup;
 
 /// The part of a metadata directory that concerns membership.
 #[derive(Clone, Copy, Debug)]

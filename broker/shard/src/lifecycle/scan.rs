@@ -14,6 +14,7 @@ use millrace_engine::partition_metadata::{
 };
 use millrace_io::task::{Io, Pending};
 use millrace_io::{Details, DirEntry, IoError, IoErrorKind};
+use millrace_quorum::METADATA_DIRECTORY;
 
 use crate::context::{StartupState, add_offsets};
 use crate::lifecycle::dirs::DirScan;
@@ -21,7 +22,7 @@ use crate::lifecycle::errors::{StartError, advice_for, describe, optional};
 use crate::lifecycle::load::TEXT_BYTES_MAX;
 use crate::lifecycle::strays::{holds_partition, partition_of};
 use crate::metadata::snapshot;
-use crate::setup::{METADATA_DIRECTORY, Setup};
+use crate::setup::Setup;
 
 /// What the node's directories contain.
 pub(super) struct Scan {

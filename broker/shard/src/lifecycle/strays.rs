@@ -24,6 +24,7 @@ use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partitio
 use millrace_io::task::Io;
 use millrace_io::{Details, DirEntry, IoError};
 use millrace_logging::target;
+use millrace_quorum::METADATA_DIRECTORY;
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::Uuid;
 use tracing::warn;
@@ -35,7 +36,7 @@ use crate::lifecycle::dirs::is_partition;
 use crate::lifecycle::load::TEXT_BYTES_MAX;
 use crate::lifecycle::prepare::Rename;
 use crate::lifecycle::reclaim::ReplacedReplica;
-use crate::setup::{METADATA_DIRECTORY, Setup};
+use crate::setup::Setup;
 
 pub(super) const STRAY: &str = "stray";
 

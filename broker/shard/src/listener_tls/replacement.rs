@@ -207,8 +207,8 @@ mod tests {
 
     use millrace_config::tls::TlsConfig;
     use millrace_config::{Statics, View};
-    use millrace_replication::SecurityProtocol;
     use millrace_tls::make::{Authority, Purpose};
+    use millrace_wire::SecurityProtocol;
 
     use super::ReplacementError::{Expired, Incompatible, Inconsistent, NotYetValid};
     use super::*;

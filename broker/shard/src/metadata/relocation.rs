@@ -14,11 +14,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millrace_config::membership::host_and_port;
 use millrace_config::{View, drill};
 use millrace_logging::target;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Responder};
 use millrace_replication::{BrokerId, Image};
+use millrace_text::host_and_port;
 use millrace_wire::Uuid;
 use tracing::error;
 

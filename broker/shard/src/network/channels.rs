@@ -21,7 +21,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millrace_config::membership::host_and_port;
 use millrace_config::{View, drill};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, Op, PooledBuffer, SocketId, Token};
@@ -30,6 +29,7 @@ use millrace_net::header::{RequestHeader, append_request, decode_response_header
 use millrace_net::messages::api_versions::{ApiVersion, ApiVersionsRequest, Caller};
 use millrace_net::{ApiKey, Connection, ErrorCode, Message, Request};
 use millrace_replication::BrokerId;
+use millrace_text::host_and_port;
 use millrace_wire::Reader;
 use tracing::{debug, warn};
 

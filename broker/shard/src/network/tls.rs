@@ -6,8 +6,8 @@
 use millrace_io::slab::Key;
 use millrace_io::{Chunk, Completion, ListenerId, Op, SocketId, Token};
 use millrace_logging::target;
-use millrace_replication::SecurityProtocol;
 use millrace_tls::{Channel, Event};
+use millrace_wire::SecurityProtocol;
 use tracing::{debug, warn};
 
 use crate::context::{Context, MessageBatch};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use millrace_config::resources::CLIENT_FIELDS;
 use millrace_engine::crc::crc32c;
 use millrace_logging::target;
-use millrace_replication::config_key::split_list;
+use millrace_properties::split_list;
 use millrace_replication::image::Overrides;
 use millrace_replication::{Image, ResourceType};
 use millrace_text::pattern::compile_anchored;

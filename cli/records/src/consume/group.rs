@@ -11,9 +11,10 @@ use millrace_cli_base::coordinator::coordinator;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::outage::retry_for;
 use millrace_cli_base::output;
-use millrace_client::group::{GroupMember, Offsets, PartitionCounts, PartitionsByTopic};
+use millrace_client::group::{GroupMember, Offsets, PartitionCounts};
 use millrace_client::{Client, Properties};
 use millrace_net::ErrorCode;
+use millrace_net::subscription::PartitionsByTopic;
 
 /// The interval of heartbeats and commits.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -13,13 +13,13 @@ use millrace_cli_base::outage::Outage;
 use millrace_cli_base::output;
 use millrace_cli_base::selector::{group_by, indexes};
 use millrace_cli_base::start::Start;
-use millrace_client::group::PartitionsByTopic;
 use millrace_engine::{BatchEnd, BatchIter, LogRecord, OpenBatch};
 use millrace_net::ErrorCode;
 use millrace_net::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData,
 };
 use millrace_net::messages::metadata::MetadataResponseTopic;
+use millrace_net::subscription::PartitionsByTopic;
 
 use super::format::{format_record, record_json};
 use super::group::Membership;

@@ -13,9 +13,10 @@ use millrace_cli_base::coordinator::coordinator;
 use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::outage::Outage;
 use millrace_cli_base::output;
-use millrace_client::share::{Acknowledgement, Delivery, ShareMember, ShareSession};
+use millrace_client::share::{Delivery, ShareMember, ShareSession};
 use millrace_engine::{BatchEnd, BatchIter, OpenBatch};
 use millrace_net::ErrorCode;
+use millrace_net::share_fetch::Acknowledgement;
 use millrace_wire::{PartitionId, Uuid};
 
 use super::format::{format_record, record_json};

@@ -22,10 +22,11 @@ use millrace_codegen::schema::Field;
 use millrace_config::{DelegationConfig, ListenerSecurity, TABLES, View};
 use millrace_net::api_versions::advertised;
 use millrace_net::{ApiKey, ErrorCode};
+use millrace_replication::ResourceType;
 use millrace_replication::config_key::{ConfigKey, UpdateMode};
 use millrace_replication::placement::DRAINED_NODES;
-use millrace_replication::{ResourceType, SecurityProtocol};
 use millrace_shard::setup::{BoundListener, Setup};
+use millrace_wire::SecurityProtocol;
 use millrace_world::Rng;
 
 use self::connection::Connections;

@@ -6,11 +6,12 @@ use millrace_authorizer::{
     Authorizer, AuthorizerConfig, CLUSTER_NAME, Operation, Requester, ResourceKind,
 };
 use millrace_config::{BrokerConfig, ListenerSecurity, PeerConfig, Statics, View};
-use millrace_replication::{Image, Principal, SecurityProtocol};
+use millrace_replication::{Image, Principal};
 use millrace_sasl::{Mechanism, Secret};
 use millrace_shard::settings::topic_config;
 use millrace_shard::setup::Setup;
 use millrace_shard::shared::failover::PeerIdentity;
+use millrace_wire::SecurityProtocol;
 
 /// Why a node would be refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

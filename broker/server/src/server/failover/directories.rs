@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use millrace_engine::partition_metadata::META_PROPERTIES_FILE;
-use millrace_shard::setup::{METADATA_DIRECTORY, Setup};
+use millrace_quorum::METADATA_DIRECTORY;
+use millrace_shard::setup::Setup;
 use millrace_status::Check;
 use millrace_status::report::FindingReport;
 

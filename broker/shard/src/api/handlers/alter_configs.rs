@@ -25,7 +25,8 @@ use millrace_net::messages::incremental_alter_configs::{
     self as incremental, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use millrace_net::{ApiKey, ErrorCode};
-use millrace_replication::config_key::{ConfigKind, split_list};
+use millrace_properties::split_list;
+use millrace_replication::config_key::ConfigKind;
 use millrace_replication::controller::{
     AlterConfig, AlterOp, AlterResource, Mode, can_cordon, edit_list, replaceable_settings,
 };

@@ -24,9 +24,10 @@ use millrace_net::messages::expire_delegation_token::{
 use millrace_net::messages::renew_delegation_token::{
     RenewDelegationTokenRequest, RenewDelegationTokenResponse,
 };
+use millrace_replication::Principal;
 use millrace_replication::controller::{TokenChange, is_token_of};
 use millrace_replication::image::DelegationToken;
-use millrace_replication::{Principal, SecurityProtocol};
+use millrace_wire::SecurityProtocol;
 
 use crate::api::Handler;
 use crate::api::requests::Then;

@@ -11,9 +11,10 @@ use millrace_io::slab::Key;
 use millrace_logging::target;
 use millrace_net::api_versions::{Advertised, Listeners};
 use millrace_net::{ApiKey, ErrorCode};
+use millrace_replication::Principal;
 use millrace_replication::control::read_kraft_voters;
-use millrace_replication::{Principal, SecurityProtocol};
 use millrace_tls::{Certificate, ClientAuth};
+use millrace_wire::SecurityProtocol;
 use tracing::warn;
 
 use crate::context::Context;

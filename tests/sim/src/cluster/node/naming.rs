@@ -3,10 +3,10 @@
 use millrace_config::ControllerQuorum;
 use millrace_config::membership::{NamedController, StaticVoter};
 use millrace_io::WallMs;
-use millrace_quorum::snapshot;
+use millrace_quorum::{METADATA_DIRECTORY, snapshot};
 use millrace_replication::control::{Voter, kraft_version, kraft_voters};
 use millrace_replication::{BrokerId, Image, ImageDraft};
-use millrace_shard::setup::{METADATA_DIRECTORY, Setup};
+use millrace_shard::setup::Setup;
 use millrace_wire::Uuid;
 
 use super::{CLUSTER_ID, LISTENERS, Node, id_of};

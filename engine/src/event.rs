@@ -143,7 +143,7 @@ pub enum DeletionCause {
     RetentionTime,
     /// The log is larger than `retention.bytes`.
     RetentionSize,
-    /// The owner has called [`Log::advance_log_start`], as it does for DeleteRecords.
+    /// The owner has requested it, as it does for DeleteRecords.
     Requested,
     /// The leader has deleted the records.
     Leader,

@@ -113,7 +113,7 @@ MUTANTS = [
     Mutant("KAFKA-14238", "metadata is deleted that no snapshot has", f"{QUORUM}/metadata_log.rs",
            "        self.quorum.on_time(now.mono);\n",
            "self.quorum.on_time(now.mono);"
-           " if @ { let _ = self.log.advance_log_start(now, self.log.high_watermark(), ops); }",
+           " if @ { let _ = self.log.delete_records(now, self.log.high_watermark(), millrace_engine::DeletionCause::Requested, ops); }",
            test=("quorum", "committed_batches_survive_power_loss")),
     Mutant("KAFKA-14619", "a snapshot ends where no batch does", "broker/shard/src/metadata/quorum.rs",
            "let end = member.observer.replayed();",

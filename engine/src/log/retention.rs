@@ -68,16 +68,6 @@ impl Log {
     /// - `offset` must not exceed the high watermark. An offset below the current start has no
     ///   effect.
     /// - Returns the new log start offset. [`Self::stored_start_offset`] shows when it is durable.
-    pub fn advance_log_start<M>(
-        &mut self,
-        now: Now,
-        offset: Offset,
-        ops: &mut Vec<Op<M>>,
-    ) -> Result<Offset, LogStartError> {
-        self.delete_records(now, offset, DeletionCause::Requested, ops)
-    }
-
-    /// Like [`Self::advance_log_start`], but reports another cause.
     pub fn delete_records<M>(
         &mut self,
         now: Now,

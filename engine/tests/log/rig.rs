@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_engine::{
-    AppendError, AppendOutcome, BatchBuilder, BatchIter, BatchSpec, CompactionLimits, LeaderEpoch,
-    Log, LogConfig, LogEvent, LogSpec, Offset, Opening, Origin, PartitionCheckpoint, ProducerStamp,
-    ReadError, ReadOutcome, ReadPlan, ReadRequest, RecoveryReport, TimestampOutcome,
-    ValidatedBatch, ValidationRules, validate,
+    AppendError, AppendOutcome, BatchBuilder, BatchIter, BatchSpec, CompactionLimits,
+    DeletionCause, LeaderEpoch, Log, LogConfig, LogEvent, LogSpec, Offset, Opening, Origin,
+    PartitionCheckpoint, ProducerStamp, ReadError, ReadOutcome, ReadPlan, ReadRequest,
+    RecoveryReport, TimestampOutcome, ValidatedBatch, ValidationRules, validate,
 };
 use millrace_io::{Completion, Mono, Op, ShardId, Token};
 use millrace_wire::Uuid;
@@ -427,7 +427,8 @@ impl Rig {
         offset: i64,
     ) -> Result<Offset, millrace_engine::LogStartError> {
         let now = self.world.now();
-        let result = self.log.advance_log_start(now, Offset(offset), &mut self.ops);
+        let result =
+            self.log.delete_records(now, Offset(offset), DeletionCause::Requested, &mut self.ops);
         self.settle();
         result
     }

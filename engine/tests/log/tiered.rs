@@ -1,6 +1,6 @@
 //! Tests of the start of a tiered log, which its first segment does not show.
 
-use millrace_engine::{LogConfig, Offset, Opening, TierConfig, TierEnd};
+use millrace_engine::{DeletionCause, LogConfig, Offset, Opening, TierConfig, TierEnd};
 use millrace_io::{Completion, IoError, IoErrorKind, Op};
 
 use super::TIMESTAMP;
@@ -39,7 +39,14 @@ fn a_crash_at_any_step_of_a_deletion_leaves_no_gap() {
             let mut rig = tiered(&small_segments());
             rig.advance_log_start(40).unwrap();
 
-            rig.log.advance_log_start(rig.world.now(), Offset(119), &mut rig.ops).unwrap();
+            rig.log
+                .delete_records(
+                    rig.world.now(),
+                    Offset(119),
+                    DeletionCause::Requested,
+                    &mut rig.ops,
+                )
+                .unwrap();
             let is_done = !(0..turns).all(|_| rig.run_turn());
             crash(&mut rig);
 
@@ -70,7 +77,7 @@ fn retention_with_a_read_only_tier_frees_a_full_disk_and_leaves_no_gap() {
 fn a_failed_start_marker_blocks_no_deletion_and_is_written_later() {
     let mut rig = tiered(&small_segments());
     let now = rig.world.now();
-    rig.log.advance_log_start(now, Offset(119), &mut rig.ops).unwrap();
+    rig.log.delete_records(now, Offset(119), DeletionCause::Requested, &mut rig.ops).unwrap();
     let Some(Op::WriteWhole { token, .. }) = rig.ops.pop() else { panic!("no marker is written") };
     assert!(rig.ops.is_empty(), "the deletion waits for the marker");
 

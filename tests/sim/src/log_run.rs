@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millrace_engine::{
-    AppendError, AppendOutcome, Codec, Commit, Durability, LeaderEpoch, Log, LogConfig, LogEvent,
-    LogSpec, Offset, Opening, Origin, PartitionCheckpoint, ProducerId, ProducerStamp, ReadError,
-    ReadOutcome, ReadPlan, ReadRequest, ValidatedBatch, ValidationRules, validate,
+    AppendError, AppendOutcome, Codec, Commit, DeletionCause, Durability, LeaderEpoch, Log,
+    LogConfig, LogEvent, LogSpec, Offset, Opening, Origin, PartitionCheckpoint, ProducerId,
+    ProducerStamp, ReadError, ReadOutcome, ReadPlan, ReadRequest, ValidatedBatch, ValidationRules,
+    validate,
 };
 use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
 use millrace_wire::Uuid;
@@ -449,7 +450,9 @@ impl LogRun {
         self.oracle.on_delete_requested(PARTITION, offset);
 
         let now = self.world.now();
-        if let Ok(start) = self.log.advance_log_start(now, Offset(offset), &mut self.ops) {
+        if let Ok(start) =
+            self.log.delete_records(now, Offset(offset), DeletionCause::Requested, &mut self.ops)
+        {
             self.oracle.on_deleted(PARTITION, start.0);
             self.checkpoints.log_start = start;
         }

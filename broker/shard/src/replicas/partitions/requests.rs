@@ -1,8 +1,8 @@
 //! Serves requests from the log of one partition.
 
 use millrace_engine::{
-    AppendError, AppendOutcome, BatchHeader, Commit, EpochEnd, LeaderEpoch, LogStartError,
-    NO_TIMESTAMP, Offset, ProducerError, TimestampOutcome, ValidatedBatch,
+    AppendError, AppendOutcome, BatchHeader, Commit, DeletionCause, EpochEnd, LeaderEpoch,
+    LogStartError, NO_TIMESTAMP, Offset, ProducerError, TimestampOutcome, ValidatedBatch,
 };
 use millrace_io::Now;
 use millrace_io::ticket::Ticket;
@@ -336,7 +336,7 @@ impl Partition {
             return Err(ErrorCode::OffsetOutOfRange);
         }
 
-        match self.log.advance_log_start(cx.now, target, &mut cx.ops) {
+        match self.log.delete_records(cx.now, target, DeletionCause::Requested, &mut cx.ops) {
             Ok(offset) => Ok(offset.0),
             Err(LogStartError::OutOfRange) => Err(ErrorCode::OffsetOutOfRange),
             Err(LogStartError::NotReady) => Err(ErrorCode::KafkaStorageError),

@@ -12,7 +12,7 @@ mod sink;
 mod source;
 mod store;
 
-pub use source::SourceOptions;
+pub(crate) use source::SourceOptions;
 pub use store::Files;
 
 use std::io::Write as _;

@@ -17,9 +17,9 @@ use millrace_load::meter::tree_of;
 use serde::{Deserialize, Serialize};
 
 /// The period in which a quota is granted, in µs. It is the default of the kernel and of Kubernetes.
-pub const PERIOD_US: u32 = 100_000;
+pub(crate) const PERIOD_US: u32 = 100_000;
 /// The smallest quota that the kernel accepts, in cores.
-pub const QUOTA_MIN: f64 = 0.01;
+pub(crate) const QUOTA_MIN: f64 = 0.01;
 const PERMISSION: &str = "cgroup limits need root, or a delegated cgroup v2 subtree";
 
 /// A control group. Dropping it releases its processes from the limits and removes the group.
@@ -67,7 +67,7 @@ impl Cgroup {
 
     /// Creates an empty group whose memory, including the page cache, is limited to `bytes`. Pages
     /// that a process has touched before it is added are not charged to the group.
-    pub fn memory(bytes: u64) -> Result<Self> {
+    pub(crate) fn memory(bytes: u64) -> Result<Self> {
         let member = Member::create(&hierarchy_of("memory")?, "memory")?;
         let file = if member.hierarchy.is_v2 { "memory.max" } else { "memory.limit_in_bytes" };
         member.write(file, &bytes.to_string())?;
@@ -133,7 +133,7 @@ impl Cgroup {
     }
 
     /// Reads the counters of a [`Self::cpu`] group.
-    pub fn usage(&self) -> Result<CpuUsage> {
+    pub(crate) fn usage(&self) -> Result<CpuUsage> {
         let group = Host::at(&self.members[0].path);
         let field =
             |name| group.field("cpu.stat", name).with_context(|| format!("cpu.stat has no {name}"));
@@ -151,7 +151,7 @@ impl Cgroup {
     }
 
     /// Returns the IDs of the processes in the group.
-    pub fn processes(&self) -> Result<Vec<u32>> {
+    pub(crate) fn processes(&self) -> Result<Vec<u32>> {
         self.members[0].read("cgroup.procs")?.lines().map(|line| Ok(line.parse()?)).collect()
     }
 }

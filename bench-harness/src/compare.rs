@@ -68,7 +68,7 @@ impl Workload {
     }
 
     /// Returns the connections, pipeline depth, request count and pace.
-    pub const fn run_mut(&mut self) -> &mut RunOptions {
+    pub(crate) const fn run_mut(&mut self) -> &mut RunOptions {
         let (Self::Produce { run, .. } | Self::Fetch { run, .. } | Self::Chatter { run, .. }) =
             self;
         run
@@ -139,7 +139,7 @@ pub struct SuiteResult {
 
 impl ArmResult {
     /// Returns the median of one figure over all rounds.
-    pub fn median_of(&self, figure: impl Fn(&Sample) -> f64) -> f64 {
+    pub(crate) fn median_of(&self, figure: impl Fn(&Sample) -> f64) -> f64 {
         median_by(&self.samples, figure)
     }
 }

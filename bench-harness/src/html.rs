@@ -26,7 +26,7 @@ use crate::versus::cpu_s_per_gb;
 
 /// The parts of a page that summarize all its runs.
 #[derive(Clone, Debug, Default)]
-pub struct Page {
+pub(crate) struct Page {
     /// The heading.
     pub title: String,
     /// The introductory sentence.
@@ -49,7 +49,7 @@ pub fn page(runs: &[RunResult]) -> String {
 
 impl Page {
     /// Returns the page with a section for each run.
-    pub fn html(&self, runs: &[RunResult]) -> String {
+    pub(crate) fn html(&self, runs: &[RunResult]) -> String {
         let body = html! {
             // The verdicts precede all figures, including the summary.
             @if let [run] = runs { (verdicts(run)) }
@@ -304,7 +304,7 @@ pub(crate) fn charts(result: &RunResult) -> Vec<Chart> {
 }
 
 /// Returns a chart of latency by percentile.
-pub fn distribution(latencies: &[(&str, &Latency)]) -> Chart {
+pub(crate) fn distribution(latencies: &[(&str, &Latency)]) -> Chart {
     let series = latencies.iter().filter(|(_, latency)| latency.count > 0);
     let series = series.map(|(name, latency)| Series {
         name: (*name).to_owned(),

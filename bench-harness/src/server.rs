@@ -92,7 +92,7 @@ impl Spec {
 }
 
 /// The setting that gives each shard an address of its own.
-pub const SHARD_LISTENERS: &str = "millrace.shard.listeners=";
+pub(crate) const SHARD_LISTENERS: &str = "millrace.shard.listeners=";
 
 /// The setting that disables the write-ahead log, so that each log is fsynced separately.
 pub const NO_WAL: &str = "millrace.wal.bytes=0";
@@ -241,12 +241,12 @@ impl Server {
 
     /// Returns the time from the first start to the first response. It excludes Kafka's separate
     /// formatting step.
-    pub const fn startup_time(&self) -> Duration {
+    pub(crate) const fn startup_time(&self) -> Duration {
         self.startup_time
     }
 
     /// Stops the process gracefully and returns how long that took.
-    pub fn terminate(&mut self) -> Result<Duration> {
+    pub(crate) fn terminate(&mut self) -> Result<Duration> {
         self.instance.process.terminate()
     }
 
@@ -261,7 +261,7 @@ impl Server {
     }
 
     /// Pauses the process for `time`.
-    pub fn halt(&mut self, time: Duration) -> Result<()> {
+    pub(crate) fn halt(&mut self, time: Duration) -> Result<()> {
         ensure!(!self.has_exited()?, "the server has exited");
 
         let child = &self.instance.process.child;
@@ -271,12 +271,12 @@ impl Server {
     }
 
     /// Returns whether the process has exited.
-    pub fn has_exited(&mut self) -> Result<bool> {
+    pub(crate) fn has_exited(&mut self) -> Result<bool> {
         self.instance.process.has_exited()
     }
 
     /// Returns the server's configuration.
-    pub const fn spec(&self) -> &Spec {
+    pub(crate) const fn spec(&self) -> &Spec {
         &self.spec
     }
 
@@ -296,7 +296,7 @@ impl Server {
     }
 
     /// Returns the log directory.
-    pub fn log_dir(&self) -> PathBuf {
+    pub(crate) fn log_dir(&self) -> PathBuf {
         let data = self.dir.data();
         if matches!(self.spec, Spec::Kafka { .. }) { data.join("logs") } else { data }
     }
@@ -313,7 +313,7 @@ impl Server {
 
     /// Returns the broker's metrics by name, summed over labels. The map is empty for a server
     /// without metrics.
-    pub fn metrics(&self) -> BTreeMap<String, f64> {
+    pub(crate) fn metrics(&self) -> BTreeMap<String, f64> {
         self.instance.admin.and_then(|addr| scrape(addr).ok()).unwrap_or_default()
     }
 }

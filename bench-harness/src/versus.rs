@@ -184,7 +184,7 @@ impl Side {
     }
 
     /// Returns the median CPU-seconds per GB of records.
-    pub fn cpu_s_per_gb(&self) -> Option<f64> {
+    pub(crate) fn cpu_s_per_gb(&self) -> Option<f64> {
         self.median(FIGURES.iter().find(|figure| figure.name == CPU)?)
     }
 

@@ -37,7 +37,7 @@ use crate::ids::{LeaderEpoch, Offset, ProducerId};
 /// The position of `base_offset`, in bytes from the start of the batch.
 pub const BASE_OFFSET_AT: usize = 0;
 /// Position of `batch_length`.
-pub const BATCH_LENGTH_AT: usize = 8;
+pub(crate) const BATCH_LENGTH_AT: usize = 8;
 /// Position of `partition_leader_epoch`; `batch_length` counts from here.
 pub const LEADER_EPOCH_AT: usize = 12;
 /// Position of `magic`, the same in every version of the format.
@@ -63,7 +63,7 @@ pub const RECORD_COUNT_AT: usize = 57;
 /// Length of the header; the records start here.
 pub const HEADER_BYTES: usize = 61;
 /// The bytes that `batch_length` excludes: the base offset and itself. Kafka: `LOG_OVERHEAD`.
-pub const LOG_OVERHEAD_BYTES: usize = 12;
+pub(crate) const LOG_OVERHEAD_BYTES: usize = 12;
 /// The length of the prefix that the leader stamps outside the CRC: offset, unchanged length and
 /// epoch.
 pub const STAMP_BYTES: usize = 16;
@@ -219,7 +219,7 @@ impl BatchHeader {
     }
 
     /// Returns the stored length of the records in bytes, which may be compressed.
-    pub fn records_bytes(&self) -> usize {
+    pub(crate) fn records_bytes(&self) -> usize {
         self.bytes_total().saturating_sub(HEADER_BYTES)
     }
 
@@ -253,7 +253,7 @@ impl BatchHeader {
     }
 
     /// Returns whether the producer or the leader set the timestamps.
-    pub const fn timestamp_type(&self) -> TimestampType {
+    pub(crate) const fn timestamp_type(&self) -> TimestampType {
         if self.attributes & ATTRIBUTE_LOG_APPEND_TIME == 0 {
             TimestampType::CreateTime
         } else {
@@ -330,7 +330,11 @@ impl StampedHeader {
     /// Stamps the offset and epoch and keeps the timestamps. This replaces 16 bytes outside the
     /// CRC.
     #[inline]
-    pub fn create_time(header: &BatchHeader, base_offset: Offset, epoch: LeaderEpoch) -> Self {
+    pub(crate) fn create_time(
+        header: &BatchHeader,
+        base_offset: Offset,
+        epoch: LeaderEpoch,
+    ) -> Self {
         let header = BatchHeader { base_offset, leader_epoch: epoch, ..*header };
 
         let mut bytes = [0; HEADER_BYTES];
@@ -344,7 +348,7 @@ impl StampedHeader {
     ///
     /// `header` is the header as received, and its CRC must have been verified. The records are not
     /// read, because their contribution to the CRC does not change.
-    pub fn log_append_time(
+    pub(crate) fn log_append_time(
         header: &BatchHeader,
         base_offset: Offset,
         epoch: LeaderEpoch,
@@ -356,7 +360,7 @@ impl StampedHeader {
 
     /// Stamps the offset, epoch, timestamp type and largest timestamp. This replaces 61 bytes and
     /// updates the CRC, under the same conditions as [`Self::log_append_time`].
-    pub fn with_timestamps(
+    pub(crate) fn with_timestamps(
         header: &BatchHeader,
         base_offset: Offset,
         epoch: LeaderEpoch,

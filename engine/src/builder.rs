@@ -111,7 +111,7 @@ impl BatchBuilder {
 
     /// Appends a record at an explicit offset delta, because compaction leaves gaps between
     /// offsets. It panics unless `offset_delta` exceeds the previous one.
-    pub fn append_at<'a>(
+    pub(crate) fn append_at<'a>(
         &mut self,
         offset_delta: i32,
         timestamp: i64,

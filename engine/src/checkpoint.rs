@@ -36,13 +36,13 @@ use crate::segment::{IndexBytes, MaxTimestamp, Segment, UNKNOWN_TIMESTAMP};
 use crate::{Offset, crc};
 
 /// The magic bytes at the start of a shard checkpoint.
-pub const SHARD_CHECKPOINT_MAGIC: [u8; 8] = *b"MILLRCKP";
+pub(crate) const SHARD_CHECKPOINT_MAGIC: [u8; 8] = *b"MILLRCKP";
 /// The current version of the checkpoint format.
-pub const SHARD_CHECKPOINT_VERSION: u32 = 2;
+pub(crate) const SHARD_CHECKPOINT_VERSION: u32 = 2;
 /// The previous format version, which can still be read.
 const VERSION_BY_PATH: u32 = 1;
 /// The length of the header that precedes the archive.
-pub const SHARD_CHECKPOINT_HEADER_BYTES: usize = 28;
+pub(crate) const SHARD_CHECKPOINT_HEADER_BYTES: usize = 28;
 /// The positions of the header's fields.
 const VERSION_AT: usize = 8;
 const EXTRA_BYTES_AT: usize = 12;

@@ -17,9 +17,9 @@ use crate::log::read::request::ReadPlan;
 use crate::segment::list::SegmentList;
 
 /// The most bytes that a read below the hot mark loads from the disk before it is served.
-pub const COLD_READ_BYTES_MAX: u32 = 1 << 20;
+pub(crate) const COLD_READ_BYTES_MAX: u32 = 1 << 20;
 /// The maximum number of prefetch bytes in flight per partition.
-pub const COLD_IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const COLD_IN_FLIGHT_BYTES_MAX: u64 = 4 << 20;
 
 /// A batch that is followed by more than this many bytes may have been evicted.
 const RESIDENT_BYTES: u64 = 1 << 20;

@@ -49,7 +49,7 @@ pub use state::{CompactionEvent, CompactionLimits, CompactionReport};
 
 /// The transactional state of a batch, as far as compaction needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BatchFate {
+pub(crate) enum BatchFate {
     /// The batch is non-transactional, committed, or a marker that is still needed.
     Live,
     /// The batch's transaction was aborted, so all its records are removed.
@@ -65,7 +65,7 @@ pub enum BatchFate {
 
 /// Whether the header of a batch is kept when all its records are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WhenEmpty {
+pub(crate) enum WhenEmpty {
     /// The empty batch is removed.
     Remove,
     /// The header is kept, because this is the last batch of a producer that is still tracked.
@@ -74,7 +74,7 @@ pub enum WhenEmpty {
 
 /// What the transaction and producer state of the log imply for one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BatchPolicy {
+pub(crate) struct BatchPolicy {
     /// The transactional state of the batch.
     pub fate: BatchFate,
     /// What happens if the batch has no records left.
@@ -83,7 +83,7 @@ pub struct BatchPolicy {
 
 /// Whether pass 1 added a batch to the offset map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MapOutcome {
+pub(crate) enum MapOutcome {
     /// The batch was added, and the map now ends after it.
     Added,
     /// The map is full. Pass 2 cleans up to this batch, and the next round starts with it.
@@ -103,24 +103,24 @@ pub struct MapRules {
 
 /// The offset map: the latest offset of each key in the dirty part of a log, in bounded memory.
 #[derive(Clone, Debug)]
-pub struct KeyOffsets {
+pub(crate) struct KeyOffsets {
     table: KeyTable,
     end_offset: Offset,
 }
 
 impl KeyOffsets {
     /// Creates an empty map for a log that is dirty from `start_offset` on.
-    pub fn new(start_offset: Offset, rules: MapRules) -> Self {
+    pub(crate) fn new(start_offset: Offset, rules: MapRules) -> Self {
         Self { table: KeyTable::new(rules), end_offset: start_offset }
     }
 
     /// Returns the exclusive end of the offset range that the map covers.
-    pub const fn end_offset(&self) -> Offset {
+    pub(crate) const fn end_offset(&self) -> Offset {
         self.end_offset
     }
 
     /// Extends the covered range to `offset`, below which no batches remain to be added.
-    pub fn close(&mut self, offset: Offset) {
+    pub(crate) fn close(&mut self, offset: Offset) {
         self.end_offset = self.end_offset.max(offset);
     }
 
@@ -131,7 +131,7 @@ impl KeyOffsets {
     }
 
     /// Returns whether the map has no keys.
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.table.len() == 0
     }
 
@@ -140,7 +140,7 @@ impl KeyOffsets {
     /// - Batches must be passed in log order.
     /// - The first batch is added even if it exceeds the limit, because a round without progress
     ///   would repeat forever. Its decompressed size is still limited to `limit_bytes`.
-    pub fn take(
+    pub(crate) fn take(
         &mut self,
         view: &BatchView<'_>,
         fate: BatchFate,
@@ -175,7 +175,7 @@ impl KeyOffsets {
 
 /// The parameters of pass 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CleanRules {
+pub(crate) struct CleanRules {
     /// The wall clock when the pass began.
     pub now: WallMs,
     /// `delete.retention.ms`: how long a tombstone is kept after compaction first encounters it.
@@ -201,7 +201,7 @@ pub enum Cleaned {
 ///
 /// - `keys` is the map from pass 1. A batch that does not lie below the map's end is kept.
 /// - Filtering a rewritten batch again with the same arguments returns [`Cleaned::Keep`].
-pub fn clean_batch(
+pub(crate) fn clean_batch(
     view: &BatchView<'_>,
     keys: &KeyOffsets,
     policy: BatchPolicy,

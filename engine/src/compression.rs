@@ -94,7 +94,7 @@ pub fn decompress(
 
 /// Decompresses a body from a producer. Unlike [`decompress`], it also refuses LZ4 frames that the
 /// decoder here accepts and Kafka's Java consumer does not.
-pub fn decompress_produced(
+pub(crate) fn decompress_produced(
     codec: Codec,
     compressed: &[u8],
     limit_bytes: usize,

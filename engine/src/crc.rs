@@ -13,13 +13,13 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// The CRC-32 of `bytes` (IEEE 802.3): the checksum of messages before format 2.
-pub fn crc32(bytes: &[u8]) -> u32 {
+pub(crate) fn crc32(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iso_hdlc(bytes)
 }
 
 /// Combines the CRC-32s of two consecutive pieces. It is slow, and only used for large legacy
 /// messages.
-pub fn combine_crc32(front: u32, back: u32, back_bytes: u64) -> u32 {
+pub(crate) fn combine_crc32(front: u32, back: u32, back_bytes: u64) -> u32 {
     narrow(crc_fast::checksum_combine(Crc32IsoHdlc, front.into(), back.into(), back_bytes))
 }
 
@@ -29,7 +29,7 @@ pub fn combine_crc32(front: u32, back: u32, back_bytes: u64) -> u32 {
 /// tables hold that power for each byte of `n`, so each non-zero byte costs one multiplication, at
 /// most eight in total. The equivalent function in `crc-fast` squares matrices and takes 36 us per
 /// call.
-pub fn combine(front: u32, back: u32, back_bytes: u64) -> u32 {
+pub(crate) fn combine(front: u32, back: u32, back_bytes: u64) -> u32 {
     let mut shifted = front;
     for (table, digit) in POWERS.iter().zip(back_bytes.to_le_bytes()) {
         if digit != 0 {
@@ -49,7 +49,7 @@ pub fn combine(front: u32, back: u32, back_bytes: u64) -> u32 {
 /// `crc(p ++ r) = shift(crc(p), n) ^ crc(r)`. The term `crc(r)` does not change, hence `crc(new ++
 /// r) = crc(old ++ r) ^ shift(crc(old) ^ crc(new), n)`, and `combine(a, b, n)` is `shift(a, n) ^
 /// b`.
-pub fn replaced_prefix(whole: u32, old: &[u8], new: &[u8], rest_bytes: u64) -> u32 {
+pub(crate) fn replaced_prefix(whole: u32, old: &[u8], new: &[u8], rest_bytes: u64) -> u32 {
     assert_eq!(old.len(), new.len(), "a replaced prefix keeps its length");
     combine(crc32c(old) ^ crc32c(new), whole, rest_bytes)
 }

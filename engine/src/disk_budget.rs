@@ -68,7 +68,7 @@ impl DiskUsage {
     }
 
     /// Returns how far the disk is above the limit of retention by disk, if other files count too.
-    pub fn excess_bytes(&self) -> u64 {
+    pub(crate) fn excess_bytes(&self) -> u64 {
         self.reserve_bytes(self.total_bytes).saturating_sub(self.free_bytes)
     }
 

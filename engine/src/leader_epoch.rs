@@ -145,7 +145,7 @@ impl LeaderEpochs {
 
     /// Removes the epochs that end before the new log start offset. The epoch that contains
     /// `start_offset` now starts there.
-    pub fn truncate_from_start(&mut self, start_offset: Offset) -> EpochChange {
+    pub(crate) fn truncate_from_start(&mut self, start_offset: Offset) -> EpochChange {
         let above = self.entries.partition_point(|entry| entry.start_offset <= start_offset);
         let Some(index) = above.checked_sub(1) else { return EpochChange::Unchanged };
         if index == 0

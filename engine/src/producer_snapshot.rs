@@ -22,7 +22,7 @@ use crate::ids::{Offset, ProducerId};
 use crate::producer_state::{BatchMetadata, ProducerEntry, ProducerState, RestoredProducer};
 
 /// The version that is written, and the only one that is read.
-pub const SNAPSHOT_VERSION: i16 = 1;
+pub(crate) const SNAPSHOT_VERSION: i16 = 1;
 
 /// The length of the version and the CRC, which covers the rest of the file.
 const HEADER_BYTES: usize = 6;

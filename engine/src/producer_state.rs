@@ -33,10 +33,10 @@ use crate::ids::{Offset, ProducerId};
 
 /// The number of batches tracked per producer. Clients have at most five requests in flight
 /// (KIP-98), so they retry an older batch only after a change of leader.
-pub const BATCHES_PER_PRODUCER: usize = 5;
+pub(crate) const BATCHES_PER_PRODUCER: usize = 5;
 
 /// The epoch of an unknown producer. Kafka: `NO_PRODUCER_EPOCH`.
-pub const NO_PRODUCER_EPOCH: i16 = -1;
+pub(crate) const NO_PRODUCER_EPOCH: i16 = -1;
 
 /// The metadata of a recent batch, used to detect duplicates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub struct BatchMetadata {
 
 impl BatchMetadata {
     /// Returns the first record's sequence number. Sequence numbers wrap from 2^31 - 1 to 0.
-    pub const fn base_sequence(&self) -> i32 {
+    pub(crate) const fn base_sequence(&self) -> i32 {
         self.last_sequence.wrapping_sub(self.offset_delta) & i32::MAX
     }
 
@@ -104,7 +104,7 @@ impl ProducerEntry {
     }
 
     /// Returns the newest tracked batch.
-    pub fn last_batch(&self) -> Option<&BatchMetadata> {
+    pub(crate) fn last_batch(&self) -> Option<&BatchMetadata> {
         self.batches().last()
     }
 
@@ -304,7 +304,7 @@ const REFUSED_MAX: usize = 1024;
 
 impl ProducerState {
     /// Rejects a batch from a new producer if `producers_max` producers are already tracked.
-    pub fn check_producer_limit(
+    pub(crate) fn check_producer_limit(
         &self,
         header: &BatchHeader,
         producers_max: usize,
@@ -383,7 +383,11 @@ impl ProducerState {
     }
 
     /// Checks a transaction marker before it is appended.
-    pub fn check_marker(&self, header: &BatchHeader, marker: EndTxn) -> Result<(), ProducerError> {
+    pub(crate) fn check_marker(
+        &self,
+        header: &BatchHeader,
+        marker: EndTxn,
+    ) -> Result<(), ProducerError> {
         let producer_id = header.producer_id;
         let Some(entry) = self.producers.get(&producer_id) else { return Ok(()) };
         check_epoch(producer_id, header.producer_epoch, entry)?;
@@ -399,7 +403,7 @@ impl ProducerState {
 
     /// Checks a marker that bumps the producer epoch, in addition to [`Self::check_marker`]. If it
     /// carries the current epoch it is a retry, and must not end a transaction that began since.
-    pub fn check_raised(&self, header: &BatchHeader) -> Result<(), ProducerError> {
+    pub(crate) fn check_raised(&self, header: &BatchHeader) -> Result<(), ProducerError> {
         let BatchHeader { producer_id, producer_epoch: epoch, .. } = *header;
         // The maximum epoch appears only in markers and cannot be bumped.
         match self.producers.get(&producer_id) {
@@ -495,7 +499,7 @@ impl ProducerState {
 
     /// Returns the first offset of a transaction that is undecided or whose marker is at or above
     /// the high watermark. The last stable offset is the smaller of this and the high watermark.
-    pub fn first_unstable_offset(&self) -> Option<Offset> {
+    pub(crate) fn first_unstable_offset(&self) -> Option<Offset> {
         let unreplicated = self.unreplicated.keys().next().copied();
         match (self.first_undecided_offset(), unreplicated) {
             (Some(undecided), Some(unreplicated)) => Some(undecided.min(unreplicated)),
@@ -641,7 +645,7 @@ impl ProducerState {
     ///
     /// `before` is the producer's previous entry, or `None` if it was unknown. Batches must be
     /// rolled back in the reverse order of recording.
-    pub fn rewind(&mut self, producer_id: ProducerId, before: Option<&ProducerEntry>) {
+    pub(crate) fn rewind(&mut self, producer_id: ProducerId, before: Option<&ProducerEntry>) {
         if !producer_id.is_some() {
             return;
         }

@@ -75,12 +75,12 @@ pub(crate) const SYNC_PENDING_FILE: &str = "sync-pending";
 /// The extra suffix of a deleted segment's files until they are removed.
 pub const DELETED_SUFFIX: &str = ".deleted";
 /// The extra suffix of files that compaction is writing.
-pub const CLEANED_SUFFIX: &str = ".cleaned";
+pub(crate) const CLEANED_SUFFIX: &str = ".cleaned";
 /// The extra suffix of complete compaction output that is about to replace other files.
 pub const SWAP_SUFFIX: &str = ".swap";
 
 /// The suffix of an empty file that marks a segment as lacking records.
-pub const LOST_SUFFIX: &str = ".lost";
+pub(crate) const LOST_SUFFIX: &str = ".lost";
 /// The suffix of an empty file with which the operator gives up the records that a segment lacks.
 pub const SKIP_SUFFIX: &str = ".skip";
 /// The suffix of an empty file before whose offset the log does not start.

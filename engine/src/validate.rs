@@ -47,7 +47,7 @@ pub use error::{ProduceError, REJECTIONS_MAX, Rejection, RejectionReason};
 pub const DECOMPRESSED_BYTES_MAX: usize = 128 << 20;
 
 /// The maximum and default value of `max.decompressed.message.bytes`, which means no limit.
-pub const RECORD_BYTES_UNLIMITED: usize = 2_147_483_639;
+pub(crate) const RECORD_BYTES_UNLIMITED: usize = 2_147_483_639;
 
 /// The first Produce version that supports zstd (KIP-110).
 pub(crate) const PRODUCE_VERSION_ZSTD: i16 = 7;
@@ -210,7 +210,7 @@ impl ValidatedBatch {
     }
 
     /// Returns the `log_append_time` of the Produce response, which is -1 with CreateTime.
-    pub const fn log_append_time(&self, appended: WallMs) -> WallMs {
+    pub(crate) const fn log_append_time(&self, appended: WallMs) -> WallMs {
         match self.timestamps {
             TimestampPlan::Keep | TimestampPlan::Repair(_) => WallMs(NO_TIMESTAMP),
             TimestampPlan::LogAppendTime => appended,

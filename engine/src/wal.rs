@@ -546,7 +546,7 @@ impl Wal {
 }
 
 /// The maximum size of a write-ahead log in bytes. Startup may load a whole file into memory.
-pub const WAL_BYTES_MAX: u64 = 1 << 30;
+pub(crate) const WAL_BYTES_MAX: u64 = 1 << 30;
 /// The maximum number of logs that sync concurrently to free a half.
 const SYNCING_LOGS_MAX: usize = 32;
 const NAME_PREFIX: &str = "millrace-";

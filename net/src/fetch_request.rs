@@ -71,7 +71,7 @@ pub struct FetchTopicView<'a> {
 
 /// A topic with partitions to remove from the fetch session.
 #[derive(Clone, Debug)]
-pub struct ForgottenTopicView<'a> {
+pub(crate) struct ForgottenTopicView<'a> {
     /// The topic's name; empty from version 13.
     pub name: &'a str,
     /// The topic's id; zero before version 13.
@@ -158,7 +158,9 @@ impl<'a> FetchRequestView<'a> {
     }
 
     /// Iterates over the topics to remove from the session, in request order.
-    pub fn forgotten_topics(&self) -> impl Iterator<Item = ForgottenTopicView<'a>> + use<'a> {
+    pub(crate) fn forgotten_topics(
+        &self,
+    ) -> impl Iterator<Item = ForgottenTopicView<'a>> + use<'a> {
         let mut reader = self.forgotten.clone();
         let version = self.version;
         (0..self.forgotten_topic_count)
@@ -191,7 +193,7 @@ impl FetchTopicView<'_> {
 
 impl ForgottenTopicView<'_> {
     /// The partitions in the order of the request.
-    pub fn partitions(&self) -> impl Iterator<Item = i32> + use<'_> {
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = i32> + use<'_> {
         let mut reader = self.partitions.clone();
         (0..self.partition_count).map_while(move |_| reader.i32().ok())
     }

@@ -18,13 +18,13 @@ use millrace_wire::{Reader, WireError, Writer};
 
 /// The version of the request header: 2 with tagged fields, otherwise 1.
 #[inline]
-pub const fn request_header_version(key: ApiKey, version: i16) -> i16 {
+pub(crate) const fn request_header_version(key: ApiKey, version: i16) -> i16 {
     if key.is_flexible(version) { 2 } else { 1 }
 }
 
 /// The version of the response header: 1 with tagged fields, otherwise 0.
 #[inline]
-pub const fn response_header_version(key: ApiKey, version: i16) -> i16 {
+pub(crate) const fn response_header_version(key: ApiKey, version: i16) -> i16 {
     if matches!(key, ApiKey::ApiVersions) || !key.is_flexible(version) { 0 } else { 1 }
 }
 

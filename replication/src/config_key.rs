@@ -214,7 +214,7 @@ impl ConfigKey {
 
     /// Returns Kafka's error message for a value that [`Self::check`] rejected with the error
     /// `expected`.
-    pub fn complaint(&self, value: &str, expected: &Expected) -> String {
+    pub(crate) fn complaint(&self, value: &str, expected: &Expected) -> String {
         let name = self.name;
         let shown = if self.is_sensitive() { "[hidden]" } else { value };
         if self.unsupported_feature(value).is_some() && self.check_form(value).is_ok() {

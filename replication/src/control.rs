@@ -173,7 +173,7 @@ pub fn read_kraft_voters(value: &[u8]) -> Result<Vec<Voter>, WireError> {
 }
 
 /// Builds a voters record from the already encoded value of another voters record.
-pub fn kraft_voters_as(value: &[u8]) -> ControlRecord {
+pub(crate) fn kraft_voters_as(value: &[u8]) -> ControlRecord {
     ControlRecord { key: key(ControlType::KraftVoters), value: value.to_vec() }
 }
 

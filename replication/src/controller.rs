@@ -37,8 +37,8 @@ mod topics;
 pub use acls::{AclFilter, create_acls, delete_acls};
 pub use alter_partition::{IsrChange, alter_partitions, withhold_elections};
 pub use brokers::{
-    BrokerRegistrationRequest, PRODUCER_ID_BLOCK_LEN, ProducerIdBlock, allocate_producer_ids,
-    elect_missing_leaders, register_broker,
+    BrokerRegistrationRequest, ProducerIdBlock, allocate_producer_ids, elect_missing_leaders,
+    register_broker,
 };
 pub use cluster_state::{ClusterState, ReplicaRules};
 pub use configs::{
@@ -56,18 +56,16 @@ pub use features::{
 };
 pub use health::{HealthReport, Trouble, Verdict, depends_on, plan_verdict, witnesses};
 pub use heartbeats::{HeartbeatOutcome, HeartbeatRequest, Heartbeats, heartbeat};
-pub use leaderships::{
-    ELECTIONS_PER_BALANCE_MAX, fence_broker, plan_leader_balance, plan_unclean_elections,
-};
+pub use leaderships::{fence_broker, plan_leader_balance, plan_unclean_elections};
 pub use leases::{LeaseState, Leases};
 pub(crate) use names::collision_key;
-pub use names::{TOPIC_NAME_CHARS_MAX, TopicNameError, check_topic_name, is_internal_topic};
+pub use names::{TopicNameError, check_topic_name, is_internal_topic};
 pub use partitions::{NewPartitions, create_partitions};
 pub use quotas::{AlterQuota, CLIENT_ID, IP, USER, alter_client_quotas};
 pub use reassignment::{FactorChange, Reassignment, alter_reassignments};
 pub use recovery::plan_recovery;
 pub use registration::{RegistrationRequest, register, unregister_broker};
-pub use scram::{SCRAM_ITERATIONS, UserResponses, alter_scram_credentials};
+pub use scram::{UserResponses, alter_scram_credentials};
 pub use tokens::{
     TokenChange, TokenError, TokenLifetimes, change_token, is_token_expired, is_token_of,
 };
@@ -84,7 +82,7 @@ use crate::record::Record;
 
 /// The maximum number of records that one request may produce. Kafka has the same limit for user
 /// operations.
-pub const RECORDS_PER_REQUEST_MAX: usize = 10_000;
+pub(crate) const RECORDS_PER_REQUEST_MAX: usize = 10_000;
 
 /// The inputs of a controller decision other than the request.
 #[derive(Clone, Copy, Debug)]

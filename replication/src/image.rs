@@ -20,9 +20,10 @@ use millrace_wire::Uuid;
 
 pub use delta::ImageDelta;
 pub use draft::{ImageDraft, ReplayError};
+pub(crate) use parts::ScramCredential;
 pub use parts::{
     AccessControlEntry, BrokerRegistration, ControllerRegistration, DelegationToken, Endpoint,
-    FeatureRange, Partition, QuotaEntity, ScramCredential, Topic,
+    FeatureRange, Partition, QuotaEntity, Topic,
 };
 pub use quorum::Quorum;
 pub use quotas::QuotaMatch;
@@ -182,7 +183,7 @@ impl Image {
     }
 
     /// All finalized features, by name.
-    pub fn features(&self) -> impl Iterator<Item = (&str, i16)> {
+    pub(crate) fn features(&self) -> impl Iterator<Item = (&str, i16)> {
         self.features.iter().map(|(name, level)| (name.as_str(), *level))
     }
 

@@ -16,7 +16,7 @@ pub use kinds::*;
 use millrace_wire::{Reader, TooLong, WireError, Writer};
 
 /// The only version of the frame around a record.
-pub const FRAME_VERSION: u32 = 1;
+pub(crate) const FRAME_VERSION: u32 = 1;
 
 /// Why a record could not be decoded.
 ///

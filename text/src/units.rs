@@ -95,7 +95,7 @@ impl Unit {
     }
 
     /// Returns the unit that the name of a Kafka setting implies.
-    pub fn of_setting(name: &str) -> Option<Self> {
+    pub(crate) fn of_setting(name: &str) -> Option<Self> {
         let words: Vec<_> = name.split('.').collect();
         match words[..] {
             [.., "us"] => Some(Self::MICROSECONDS),

@@ -33,9 +33,9 @@ const COMPRESSED: &str = "zstd";
 /// The suffix of an object with record batches.
 pub const LOG: &str = "log";
 /// The suffix of an [`Index`].
-pub const INDEX: &str = "aux";
+pub(crate) const INDEX: &str = "aux";
 /// The suffix of a provisional entry's only object, which has its batches and then its index.
-pub const PROVISIONAL: &str = "log.aux";
+pub(crate) const PROVISIONAL: &str = "log.aux";
 /// The suffix of a [`Page`].
 pub const PAGE: &str = "page";
 
@@ -52,7 +52,7 @@ pub struct Prefix {
 
 impl Prefix {
     /// Returns the prefix of one tier of a topic, or of everything that belongs to the topic.
-    pub fn of_topic(topic: Uuid, tier: Option<u64>) -> String {
+    pub(crate) fn of_topic(topic: Uuid, tier: Option<u64>) -> String {
         let tier = tier.map_or_default(|id| format!("{id:016x}/"));
         format!("topics/{topic}/{tier}")
     }

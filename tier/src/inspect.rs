@@ -59,7 +59,7 @@ impl Catalog {
     }
 
     /// Returns the number of nodes that the cluster had, or was still waiting for after a restore.
-    pub fn nodes(&self) -> usize {
+    pub(crate) fn nodes(&self) -> usize {
         let factors = self
             .image
             .topics()

@@ -90,7 +90,7 @@ impl<T> Tasks<T> {
     }
 
     /// Returns the totals of all requests so far.
-    pub fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> Traffic {
         lock(&self.shared).traffic
     }
 

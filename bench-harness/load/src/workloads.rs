@@ -454,7 +454,7 @@ const CAPACITY: [Workload; 5] = [
 ];
 
 /// The workloads that inject a fault.
-pub const FAULTS: [Workload; 4] = [
+pub(crate) const FAULTS: [Workload; 4] = [
     Workload {
         name: "halt",
         description: "Pauses the broker for 100 ms. Shows how long clients are affected, and that the \

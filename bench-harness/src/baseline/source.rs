@@ -23,7 +23,7 @@ use super::frames::Inbox;
 
 /// The configuration of a `source` baseline.
 #[derive(Clone, Debug)]
-pub struct SourceOptions {
+pub(crate) struct SourceOptions {
     /// The directory for its file.
     pub dir: std::path::PathBuf,
     /// The record bytes in each `source` response.

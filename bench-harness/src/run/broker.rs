@@ -27,7 +27,7 @@ use millrace_net::{ErrorCode, Request};
 use millrace_uring::sys::block_stop_signals;
 
 /// The `client.id` of the benchmark.
-pub const CLIENT_ID: &str = "millrace-bench";
+pub(crate) const CLIENT_ID: &str = "millrace-bench";
 /// The timeout for connecting and for each response.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// One request creates at most this many partitions, because a Kafka controller writes at most 10,000
@@ -90,7 +90,7 @@ impl Broker {
     }
 
     /// Sends a request in the newest common version up to `limit`, and waits for the response.
-    pub fn call<R: Request>(&mut self, request: &R, limit: i16) -> Result<R::Response> {
+    pub(crate) fn call<R: Request>(&mut self, request: &R, limit: i16) -> Result<R::Response> {
         Ok(self.0.call_up_to(request, limit)?)
     }
 
@@ -99,7 +99,7 @@ impl Broker {
     }
 
     /// Returns a topic's metadata, or `None` if it does not exist.
-    pub fn topic(&mut self, name: &str) -> Result<Option<Topic>> {
+    pub(crate) fn topic(&mut self, name: &str) -> Result<Option<Topic>> {
         self.topics(&[name.to_owned()])
     }
 
@@ -207,13 +207,13 @@ impl Broker {
     }
 
     /// Waits until every partition of a topic has a leader, and returns the leaders.
-    pub fn await_topic(&mut self, name: &str) -> Result<Topic> {
+    pub(crate) fn await_topic(&mut self, name: &str) -> Result<Topic> {
         self.await_partitions(name, 1)
     }
 
     /// Like [`Self::await_topic`], and also waits for a minimum partition count. A broker learns of
     /// new partitions only after the controller has responded.
-    pub fn await_partitions(&mut self, name: &str, partitions_min: usize) -> Result<Topic> {
+    pub(crate) fn await_partitions(&mut self, name: &str, partitions_min: usize) -> Result<Topic> {
         self.await_topics(&[name.to_owned()], partitions_min)
     }
 
@@ -268,7 +268,7 @@ impl Broker {
     /// Returns the log end offsets (`timestamp` -1) or log start offsets (-2) of partitions that
     /// this broker leads.
     /// Any other timestamp is a time to search for. Each offset is paired with its partition.
-    pub fn offsets(
+    pub(crate) fn offsets(
         &mut self,
         topic: &str,
         partitions: &[i32],
@@ -341,7 +341,7 @@ impl Broker {
     }
 
     /// Returns the stream and the versions that the broker supports.
-    pub fn into_parts(self) -> (Stream, Versions) {
+    pub(crate) fn into_parts(self) -> (Stream, Versions) {
         self.0.into_parts()
     }
 }

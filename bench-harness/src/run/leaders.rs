@@ -18,14 +18,14 @@ use super::topics::Topics;
 
 /// The current leaders and the thread that refreshes them.
 #[derive(Debug)]
-pub struct Leaders {
+pub(crate) struct Leaders {
     cache: Arc<Cache>,
     refresh_requests: SyncSender<()>,
 }
 
 /// A snapshot of the leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Map {
+pub(crate) struct Map {
     /// The addresses of all brokers that have been leaders. Their indices are stable.
     pub brokers: Vec<String>,
     /// The index of each partition's leader, or of its previous leader while it has none.
@@ -69,17 +69,17 @@ impl Leaders {
     }
 
     /// Returns the latest snapshot.
-    pub fn map(&self) -> Arc<Map> {
+    pub(crate) fn map(&self) -> Arc<Map> {
         Arc::clone(&self.cache.map())
     }
 
     /// Returns the latest snapshot if a leader has changed since `old`.
-    pub fn newer_than(&self, old: &Map) -> Option<Arc<Map>> {
+    pub(crate) fn newer_than(&self, old: &Map) -> Option<Arc<Map>> {
         (self.cache.version.load(Ordering::Acquire) != old.version).then(|| self.map())
     }
 
     /// Triggers a refresh if a partition's error code indicates a leader change.
-    pub fn on_error(&self, code: i16) {
+    pub(crate) fn on_error(&self, code: i16) {
         let leader_changes = [
             ErrorCode::NotLeaderOrFollower,
             ErrorCode::LeaderNotAvailable,
@@ -92,7 +92,7 @@ impl Leaders {
     }
 
     /// Triggers a refresh if the unreachable broker with index `broker` leads a partition.
-    pub fn on_unreachable(&self, broker: usize) {
+    pub(crate) fn on_unreachable(&self, broker: usize) {
         if self.map().leaders.contains(&broker) {
             self.request_refresh();
         }

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use millrace_load::plan::stamp::Stamp;
 
 /// Identifies one producer's records in one partition, as the partition and the producer's number.
-pub type Lane = (i32, u32);
+pub(crate) type Lane = (i32, u32);
 
 /// The findings of one consumer, or of several that share the partitions.
 #[derive(Clone, Debug, Default)]
-pub struct ConsumerLedger {
+pub(crate) struct ConsumerLedger {
     lanes: BTreeMap<Lane, ConsumedLane>,
     is_unordered: bool,
     /// The number of corrupted records.
@@ -41,12 +41,12 @@ const EXAMPLES_MAX: usize = 8;
 
 impl ConsumerLedger {
     /// Creates empty findings. With `is_unordered`, records may arrive in any order, as from a queue.
-    pub fn new(is_unordered: bool) -> Self {
+    pub(crate) fn new(is_unordered: bool) -> Self {
         Self { is_unordered, ..Self::default() }
     }
 
     /// Registers a record, and returns whether it is new.
-    pub fn record(&mut self, partition: i32, offset: i64, stamp: &Stamp) -> bool {
+    pub(crate) fn record(&mut self, partition: i32, offset: i64, stamp: &Stamp) -> bool {
         let consumed = self.lanes.entry((partition, stamp.producer)).or_default();
         let number = stamp.number;
         if number == consumed.next {
@@ -89,7 +89,7 @@ impl ConsumerLedger {
     }
 
     /// Registers a record with an invalid checksum.
-    pub fn record_corrupted(&mut self, partition: i32, offset: i64) {
+    pub(crate) fn record_corrupted(&mut self, partition: i32, offset: i64) {
         self.corrupted += 1;
         self.report(|| format!("corrupted: partition {partition}, offset {offset}"));
     }
@@ -101,7 +101,7 @@ impl ConsumerLedger {
     }
 
     /// Merges the findings of a consumer of other partitions.
-    pub fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.lanes.extend(other.lanes);
         self.corrupted += other.corrupted;
         self.foreign += other.foreign;
@@ -114,7 +114,7 @@ impl ConsumerLedger {
 
 /// The number of records sent in each lane, and those that were not acknowledged.
 #[derive(Clone, Debug, Default)]
-pub struct ProducerLedger {
+pub(crate) struct ProducerLedger {
     lanes: BTreeMap<Lane, ProducedLane>,
 }
 
@@ -127,7 +127,7 @@ struct ProducedLane {
 
 /// The acknowledged records that a consumer group has not received.
 #[derive(Clone, Debug, Default)]
-pub struct Missing {
+pub(crate) struct Missing {
     /// The number of records that the group should have seen.
     pub lost: u64,
     /// The number of records after the point at which the group stopped.
@@ -138,23 +138,23 @@ pub struct Missing {
 
 impl ProducerLedger {
     /// Registers that all records of a lane below `end` were sent.
-    pub fn sent(&mut self, lane: Lane, end: u64) {
+    pub(crate) fn sent(&mut self, lane: Lane, end: u64) {
         let produced = self.lanes.entry(lane).or_default();
         produced.sent = produced.sent.max(end);
     }
 
     /// Registers that the records `from..to` of a lane were not acknowledged.
-    pub fn unacknowledged(&mut self, lane: Lane, from: u64, to: u64) {
+    pub(crate) fn unacknowledged(&mut self, lane: Lane, from: u64, to: u64) {
         self.lanes.entry(lane).or_default().unacknowledged.insert(from, to);
     }
 
     /// Merges the records of other producers.
-    pub fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.lanes.extend(other.lanes);
     }
 
     /// Returns the number of acknowledged records.
-    pub fn acknowledged(&self) -> u64 {
+    pub(crate) fn acknowledged(&self) -> u64 {
         let unacknowledged = |lane: &ProducedLane| {
             lane.unacknowledged.iter().map(|(from, to)| to - from).sum::<u64>()
         };
@@ -165,7 +165,7 @@ impl ProducerLedger {
     ///
     /// `reached_end` is whether the consumer reached the ends of the partitions. If it did not, only
     /// gaps before a consumed record count as lost.
-    pub fn missing(&self, consumer_ledger: &ConsumerLedger, reached_end: bool) -> Missing {
+    pub(crate) fn missing(&self, consumer_ledger: &ConsumerLedger, reached_end: bool) -> Missing {
         let Missing { mut lost, mut unread, mut examples } = Missing::default();
         let nothing = ConsumedLane::default();
 

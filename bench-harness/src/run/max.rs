@@ -60,7 +60,7 @@ pub struct Maximum {
 
 impl Maximum {
     /// Returns the highest rate that passed, unless it or a lower one failed afterwards.
-    pub fn unconfirmed_rate(&self) -> Option<f64> {
+    pub(crate) fn unconfirmed_rate(&self) -> Option<f64> {
         let mut passed = Vec::new();
         for trial in &self.tried {
             if trial.limit.is_none() {
@@ -73,7 +73,7 @@ impl Maximum {
     }
 
     /// Returns the run that confirmed the highest rate.
-    pub fn confirmation(&self) -> Option<&RateTrial> {
+    pub(crate) fn confirmation(&self) -> Option<&RateTrial> {
         // A search without a result has no confirmation.
         self.rate?;
         self.tried.iter().rev().find(|trial| trial.is_confirmation && trial.limit.is_none())

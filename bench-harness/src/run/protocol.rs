@@ -7,7 +7,7 @@ use millrace_load::plan::{Pace, Plan};
 use millrace_sasl::Secret;
 
 /// The error for another protocol in a build without the `foreign` feature.
-pub const WITHOUT_FOREIGN: &str = "this build has no RabbitMQ or Pulsar client; run cargo build --release -p millrace-bench \
+pub(crate) const WITHOUT_FOREIGN: &str = "this build has no RabbitMQ or Pulsar client; run cargo build --release -p millrace-bench \
     --features foreign";
 
 /// A protocol other than Kafka's.

@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use millrace_host::{Process, ThreadTimes};
 
 /// The number of nanoseconds in a second.
-pub const SECOND_NS: u64 = 1_000_000_000;
+pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 
 /// One thread's measurements for one second.
 #[derive(Clone, Debug)]
@@ -106,7 +106,7 @@ impl Counts {
 }
 
 /// Returns an auto-resizing histogram with three significant digits.
-pub fn histogram() -> Histogram<u64> {
+pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new(3).expect("three digits are possible")
 }
 
@@ -152,7 +152,7 @@ impl Bucket {
 
 /// A thread's current bucket and the channel for completed ones.
 #[derive(Debug)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     /// The current bucket.
     pub bucket: Bucket,
     buckets: Sender<Bucket>,
@@ -163,18 +163,18 @@ pub struct Recorder {
 
 impl Recorder {
     /// Creates the recorder of thread number `thread`.
-    pub fn new(thread: usize, buckets: Sender<Bucket>) -> Self {
+    pub(crate) fn new(thread: usize, buckets: Sender<Bucket>) -> Self {
         Self { bucket: Bucket::new(thread, 0), buckets, start_ns: 0, used: ThreadTimes::default() }
     }
 
     /// Sets the start time of the load. The measured thread itself must call this.
-    pub fn begin(&mut self, start_ns: u64) {
+    pub(crate) fn begin(&mut self, start_ns: u64) {
         self.start_ns = start_ns;
         self.used = thread_times();
     }
 
     /// Starts a new bucket if the current second has ended.
-    pub fn advance(&mut self, now: u64) {
+    pub(crate) fn advance(&mut self, now: u64) {
         let second = now.saturating_sub(self.start_ns) / SECOND_NS;
         if second > self.bucket.second {
             self.send(second);
@@ -182,12 +182,12 @@ impl Recorder {
     }
 
     /// Records that a record was acknowledged or received at `now`, in ns.
-    pub fn record_activity(&mut self, now: u64) {
+    pub(crate) fn record_activity(&mut self, now: u64) {
         self.bucket.last_ns = self.bucket.last_ns.max(now.saturating_sub(self.start_ns));
     }
 
     /// Returns when the current bucket ends, in ns.
-    pub const fn bucket_end(&self) -> u64 {
+    pub(crate) const fn bucket_end(&self) -> u64 {
         self.start_ns + (self.bucket.second + 1) * SECOND_NS
     }
 
@@ -205,7 +205,7 @@ impl Recorder {
     }
 
     /// Sends the last bucket.
-    pub fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         // The next bucket is never used, so its second does not matter.
         self.send(0);
     }

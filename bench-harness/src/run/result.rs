@@ -291,13 +291,13 @@ impl RunResult {
     }
 
     /// Returns whether the run was interrupted before its measured time began.
-    pub fn ended_in_warmup(&self) -> bool {
+    pub(crate) fn ended_in_warmup(&self) -> bool {
         self.is_interrupted && self.steady_s <= 0.0
     }
 
     /// Returns how many seconds the late group took to catch up, to the nearest second. Returns
     /// `None` if no group started late or it never caught up.
-    pub fn caught_up_s(&self) -> Option<f64> {
+    pub(crate) fn caught_up_s(&self) -> Option<f64> {
         let plan = &self.plan;
         if plan.late <= 0.0 {
             return None;
@@ -323,7 +323,7 @@ impl RunResult {
 
     /// Returns the seconds from a kill, or from freeing a full disk, until records were
     /// acknowledged again.
-    pub fn recovered_s(&self) -> Option<f64> {
+    pub(crate) fn recovered_s(&self) -> Option<f64> {
         let time_of = |kinds: &[EventKind]| {
             self.events.iter().find(|event| kinds.contains(&event.kind)).map(|event| event.at_s)
         };
@@ -333,7 +333,7 @@ impl RunResult {
     }
 
     /// Returns the mean time that a consumer waited for an assignment, if a group rebalanced.
-    pub fn rebalance_us(&self) -> Option<f64> {
+    pub(crate) fn rebalance_us(&self) -> Option<f64> {
         self.totals.rebalance_ns.checked_div(self.totals.assignments).map(us)
     }
 
@@ -344,7 +344,7 @@ impl RunResult {
     }
 
     /// Returns the outcome of the check with this name.
-    pub fn state_of(&self, check: &str) -> Option<State> {
+    pub(crate) fn state_of(&self, check: &str) -> Option<State> {
         self.verdicts.iter().find(|verdict| verdict.check == check).map(|verdict| verdict.state)
     }
 }

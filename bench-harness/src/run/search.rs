@@ -13,7 +13,7 @@ use crate::units::time;
 
 /// The next step of a search.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Next {
+pub(crate) enum Next {
     /// Run briefly at this rate, in records per second.
     Probe(f64),
     /// Run at this rate for the confirmation time.
@@ -24,7 +24,7 @@ pub enum Next {
 
 /// The state of a search.
 #[derive(Clone, Debug)]
-pub struct Search {
+pub(crate) struct Search {
     start: f64,
     /// The relative gap between a sustained and a failed rate at which the bisection ends.
     precision: f64,
@@ -40,11 +40,11 @@ pub struct Search {
 }
 
 /// The lowest rate that is tested, in records per second.
-pub const RATE_MIN: f64 = 1.0;
+pub(crate) const RATE_MIN: f64 = 1.0;
 
 impl Search {
     /// Starts a search at `start` records per second.
-    pub const fn new(start: f64, precision: f64) -> Self {
+    pub(crate) const fn new(start: f64, precision: f64) -> Self {
         Self {
             start,
             precision,
@@ -57,7 +57,7 @@ impl Search {
     }
 
     /// Returns the next step. It stays the same until [`Self::record`] is called.
-    pub fn next(&self) -> Next {
+    pub(crate) fn next(&self) -> Next {
         // The rate doubles or halves until the limit is bracketed, and is then bisected
         // geometrically. After a failed confirmation or at the generator's limit, probing is over.
         match (self.sustained, self.failed) {
@@ -76,7 +76,7 @@ impl Search {
 
     /// Records that the generator could not offer the rate from [`Self::next`]. More probes would
     /// measure the generator, so only the confirmation of a lower rate remains.
-    pub fn cap(&mut self) {
+    pub(crate) fn cap(&mut self) {
         if let Next::Confirm(rate) = self.next() {
             // A generator that fails at half the rate too is disturbed at any rate.
             let lower = rate / 2.0;
@@ -89,7 +89,7 @@ impl Search {
     }
 
     /// Records whether the rate from [`Self::next`] was sustained.
-    pub fn record(&mut self, is_sustained: bool) {
+    pub(crate) fn record(&mut self, is_sustained: bool) {
         match self.next() {
             Next::Probe(rate) if is_sustained => self.sustained = Some(rate),
             Next::Probe(rate) => self.failed = Some(rate),
@@ -148,7 +148,7 @@ const HOPELESS_SECONDS: usize = 3;
 
 impl Bound {
     /// Returns why a run's rate was not sustained, or `None` if it was.
-    pub fn limit_of(&self, result: &RunResult) -> Option<Limit> {
+    pub(crate) fn limit_of(&self, result: &RunResult) -> Option<Limit> {
         if !result.integrity.is_intact() {
             return Some(Limit::Integrity("records were lost or corrupted".to_owned()));
         }
@@ -184,7 +184,7 @@ impl Bound {
 
     /// Returns whether the generator alone explains a failure: one of its threads never slept, or
     /// its own delay used most of the permitted latency.
-    pub fn is_generator_limit(&self, limit: &Limit, result: &RunResult) -> bool {
+    pub(crate) fn is_generator_limit(&self, limit: &Limit, result: &RunResult) -> bool {
         let is_saturated = result.generator_busy + result.generator_waited > BUSY_MAX;
         match limit {
             Limit::Generator(_) => is_saturated || result.lateness.p99 > self.p99_us / 2.0,
@@ -194,7 +194,7 @@ impl Bound {
     }
 
     /// Returns whether the last seconds are so slow that the run cannot meet the limit.
-    pub fn is_hopeless(&self, last: &[Second]) -> bool {
+    pub(crate) fn is_hopeless(&self, last: &[Second]) -> bool {
         let is_far_off = |second: &Second| {
             let p50 = second.publish.map_or(f64::INFINITY, |latency| latency.p50);
             p50 > 2.0 * self.p99_us && (second.counts.created + second.counts.acknowledged > 0)

@@ -90,7 +90,7 @@ pub fn plan_line(plan: &Plan) -> String {
 }
 
 /// Describes a run's plan and its durability contract in one line.
-pub fn run_line(result: &RunResult) -> String {
+pub(crate) fn run_line(result: &RunResult) -> String {
     let plan = plan_line(&result.plan);
     match &result.contract {
         Some(contract) => format!("{plan}; contract {contract}"),

@@ -29,7 +29,7 @@ pub(super) const QUOTA_SHARE: f64 = 0.9;
 const NOISE_SECONDS_MIN: usize = 6;
 
 /// Returns the verdicts of a run, with failures first.
-pub fn evaluate(result: &RunResult) -> Vec<Verdict> {
+pub(crate) fn evaluate(result: &RunResult) -> Vec<Verdict> {
     let mut verdicts = vec![integrity(result), rate(result), generator(result), noise(result)];
     verdicts.sort_by_key(|verdict| verdict.state);
     verdicts

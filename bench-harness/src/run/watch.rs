@@ -14,7 +14,7 @@ use crate::machine::hardware::Devices;
 
 /// Monitors the processes of one or more nodes, and their descendants.
 #[derive(Debug)]
-pub struct Watch {
+pub(crate) struct Watch {
     root: u32,
     /// The processes of the other nodes of a cluster.
     peers: Vec<u32>,
@@ -37,12 +37,12 @@ pub struct ResourceUse {
 
 impl Watch {
     /// Monitors the process `pid`.
-    pub const fn process(pid: u32) -> Self {
+    pub(crate) const fn process(pid: u32) -> Self {
         Self { root: pid, peers: Vec::new(), managed: None, cpu: BTreeMap::new() }
     }
 
     /// Monitors a server that this program has started, across restarts.
-    pub fn managed(managed: Arc<ManagedServer>) -> Self {
+    pub(crate) fn managed(managed: Arc<ManagedServer>) -> Self {
         Self {
             root: managed.pid(),
             peers: Vec::new(),
@@ -52,12 +52,12 @@ impl Watch {
     }
 
     /// Starts counting the system calls of the current processes.
-    pub fn count_calls(&self) -> SyscallCounter {
+    pub(crate) fn count_calls(&self) -> SyscallCounter {
         SyscallCounter::start(&self.processes())
     }
 
     /// Monitors the process that listens on `address`, if it is local and may be inspected.
-    pub fn listener(address: &str) -> Option<Self> {
+    pub(crate) fn listener(address: &str) -> Option<Self> {
         // Any address of a bootstrap list identifies the target.
         let addr = address.split(',').next()?.trim().to_socket_addrs().ok()?.next()?;
         // Only an address of this machine can be bound.
@@ -95,18 +95,18 @@ impl Watch {
     }
 
     /// Returns the ID of the monitored process.
-    pub const fn pid(&self) -> u32 {
+    pub(crate) const fn pid(&self) -> u32 {
         self.root
     }
 
     /// Returns the command name of the process, after the number of nodes if there are several.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let name = Process::of(self.root).name().unwrap_or_else(|| self.root.to_string());
         if self.peers.is_empty() { name } else { format!("{} x {name}", self.peers.len() + 1) }
     }
 
     /// Reads the current resource use.
-    pub fn read(&mut self) -> ResourceUse {
+    pub(crate) fn read(&mut self) -> ResourceUse {
         let mut used = ResourceUse::default();
         // A managed server gets a new process ID when it is restarted.
         self.root = self.managed.as_ref().map_or(self.root, |managed| managed.pid());

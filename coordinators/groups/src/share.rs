@@ -107,7 +107,7 @@ impl ShareRequest {
     }
 
     /// Whether the request only reads the group.
-    pub const fn is_query(&self) -> bool {
+    pub(crate) const fn is_query(&self) -> bool {
         matches!(self, Self::Describe(_) | Self::Partitions(_))
     }
 

@@ -23,9 +23,9 @@ mod wire;
 pub use coordinator::{CoordinatorConfig, Effect, ShareCoordinator};
 pub use rewind::{Rewind, Rewound};
 pub use sessions::{ClosedSession, ConnectionId, Member, Session, Sessions};
+pub(crate) use state::DeliveryState;
 pub use state::{
-    DeliveryState, ShareError, ShareKey, ShareState, StateBatch, StateOperation, StateRequest,
-    StateResult,
+    ShareError, ShareKey, ShareState, StateBatch, StateOperation, StateRequest, StateResult,
 };
 pub use window::{
     DeadLetter, Demand, LogBatch, OutcomeCounts, Window, WindowConfig, check_acknowledgements,

@@ -39,7 +39,7 @@ impl fmt::Display for ShareKey {
 /// The state of an in-flight record. The discriminants are the stored values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
-pub enum DeliveryState {
+pub(crate) enum DeliveryState {
     /// The record can be delivered.
     Available = 0,
     /// A member holds the record's lock. This state is never stored.

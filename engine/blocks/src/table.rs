@@ -40,7 +40,7 @@ impl Entry {
     }
 
     /// Returns the position after the block in the compressed file.
-    pub const fn stored_end(&self) -> u64 {
+    pub(crate) const fn stored_end(&self) -> u64 {
         self.stored_position + self.header.stored_bytes() as u64
     }
 }

@@ -20,7 +20,7 @@ pub struct SegmentTimes {
 
 impl SegmentTimes {
     /// Returns the time of the newest record, which cannot be after its append.
-    pub fn newest_ms(self) -> i64 {
+    pub(crate) fn newest_ms(self) -> i64 {
         if self.max_timestamp < 0 {
             self.written_ms
         } else {

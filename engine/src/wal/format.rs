@@ -43,7 +43,7 @@ pub(crate) fn bytes_of(chunks: &[impl AsRef<[u8]>]) -> u64 {
 }
 
 /// The writes to replay for each log. They all go to one segment, in ascending order.
-pub type Tails = BTreeMap<PartitionId, Vec<Write>>;
+pub(crate) type Tails = BTreeMap<PartitionId, Vec<Write>>;
 
 /// The valid content of a write-ahead log file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

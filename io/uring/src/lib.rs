@@ -68,4 +68,4 @@ pub use lock::{DirectoryLock, LOCK_FILE, lock_directory};
 pub use monitor::ShardMonitor;
 pub use probe::{ProbeReport, probe};
 pub use shards::{Mesh, ShardResources, Shards, StopHandle, start_shards};
-pub use store_pool::{StoreClient, StorePool};
+pub use store_pool::StorePool;

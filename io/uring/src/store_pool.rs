@@ -27,7 +27,7 @@ const BULK_THREADS: usize = 4;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// A blocking client.
-pub type StoreClient = Arc<dyn Fn(StoreRequest) -> StoreResult + Send + Sync>;
+pub(crate) type StoreClient = Arc<dyn Fn(StoreRequest) -> StoreResult + Send + Sync>;
 
 enum Task {
     Store(Box<StoreRequest>),

@@ -26,9 +26,10 @@ pub use process::{
     ignore_broken_pipes, is_hangup_ignored, page_bytes, pin_thread, process_cpu_ns, resume,
     suspend, unblock_stop_signals, usage, wait_stop_signal,
 };
+pub(crate) use socket::receive_append;
 pub use socket::{
-    More, accept, can_enlarge_receive_buffers, listen, no_delay_everywhere, receive_append,
-    receive_discard, send_vectored, sendfile,
+    More, accept, can_enlarge_receive_buffers, listen, no_delay_everywhere, receive_discard,
+    send_vectored, sendfile,
 };
 pub(crate) use socket::{
     addresses, flush_corked, limit_socket, pace_if_distant, receive_fill, set_cork, set_low_mark,
@@ -162,7 +163,7 @@ pub(crate) fn errno(number: i32) -> io::Error {
 
 /// Reads up to `length` bytes at `position` into the spare capacity of `buffer`, with one system
 /// call. The read may be short, and 0 means the end of the file.
-pub fn read_append(
+pub(crate) fn read_append(
     fd: BorrowedFd<'_>,
     buffer: &mut Vec<u8>,
     length: usize,
@@ -180,7 +181,7 @@ pub fn read_append(
 /// Like [`read_append`], but reads only from the page cache. It fails with EAGAIN if the first page
 /// is not cached, and with EOPNOTSUPP on filesystems such as tmpfs. On Linux 5.9 and 5.10, a result
 /// of 0 does not prove the end of the file.
-pub fn read_append_cached(
+pub(crate) fn read_append_cached(
     fd: BorrowedFd<'_>,
     buffer: &mut Vec<u8>,
     length: usize,
@@ -223,7 +224,7 @@ pub fn write_vectored_at(
 }
 
 /// The maximum number of vectors per system call.
-pub const IOV_MAX: usize = 1024;
+pub(crate) const IOV_MAX: usize = 1024;
 
 /// Calls `fdatasync`.
 pub fn sync_data(fd: BorrowedFd<'_>) -> io::Result<()> {
@@ -252,7 +253,7 @@ pub fn truncate(fd: BorrowedFd<'_>, length: u64) -> io::Result<()> {
 }
 
 /// Starts writeback of the dirty pages in a range, without waiting for it.
-pub fn start_writeback(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<()> {
+pub(crate) fn start_writeback(fd: BorrowedFd<'_>, position: u64, length: u64) -> io::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WRITE;
     let position = offset(position);
     let length = offset(length);
@@ -358,7 +359,7 @@ pub struct FsInfo {
 }
 
 /// Describes the filesystem that holds an open file or directory.
-pub fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
+pub(crate) fn fs_info(fd: BorrowedFd<'_>) -> io::Result<FsInfo> {
     let info = rustix::fs::fstatfs(fd)?;
 
     // These are the magic numbers of statfs(2).
@@ -402,7 +403,7 @@ pub fn event() -> io::Result<OwnedFd> {
 }
 
 /// Signals an eventfd.
-pub fn signal_event(fd: BorrowedFd<'_>) {
+pub(crate) fn signal_event(fd: BorrowedFd<'_>) {
     let result = rustix::io::write(fd, &1_u64.to_ne_bytes());
     // EAGAIN means that the counter is at its maximum, so the reader is being woken anyway.
     debug_assert!(matches!(result, Ok(8) | Err(Errno::AGAIN)));

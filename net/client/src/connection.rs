@@ -101,7 +101,7 @@ impl Connection {
     }
 
     /// Gives up the framing and returns the byte stream.
-    pub fn into_stream(self) -> Stream {
+    pub(crate) fn into_stream(self) -> Stream {
         self.stream
     }
 

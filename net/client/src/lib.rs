@@ -30,6 +30,6 @@ pub use credentials::Credentials;
 pub use error::{Error, ErrorKind, error_name};
 pub use partitioner::partition_of;
 pub use properties::Properties;
-pub use race::{Stragglers, ThreadSetup, race};
+pub use race::{Stragglers, race};
 pub use random::random_text;
 pub use security::{Security, Stream};

@@ -12,7 +12,7 @@ const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 /// Runs first on each thread of a race. These threads can outlive it, so a program that later waits
 /// for stop signals must block them here.
-pub type ThreadSetup = fn() -> std::io::Result<()>;
+pub(crate) type ThreadSetup = fn() -> std::io::Result<()>;
 
 /// What happens to the attempts that still run after another one has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -38,7 +38,7 @@ pub enum Hash {
 pub const ITERATIONS_MIN: u32 = 4096;
 impl Hash {
     /// Returns the size of the hash in bytes.
-    pub const fn output_bytes(self) -> usize {
+    pub(crate) const fn output_bytes(self) -> usize {
         match self {
             Self::Sha256 => digest::SHA256_OUTPUT_LEN,
             Self::Sha512 => digest::SHA512_OUTPUT_LEN,

@@ -22,7 +22,7 @@ impl Default for WindowConfig {
 
 impl WindowConfig {
     /// Returns the total length of all samples in milliseconds.
-    pub const fn window_ms(&self) -> u64 {
+    pub(crate) const fn window_ms(&self) -> u64 {
         self.sample_ms.saturating_mul(self.samples as u64)
     }
 

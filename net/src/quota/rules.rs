@@ -28,12 +28,12 @@ impl Limit {
     }
 
     /// The limit, in millionths of a unit per second; never zero.
-    pub const fn millionths_per_second(self) -> u128 {
+    pub(crate) const fn millionths_per_second(self) -> u128 {
         self.0
     }
 
     /// Returns the units that may be used in `ms` milliseconds.
-    pub fn units_in(self, ms: u64) -> u64 {
+    pub(crate) fn units_in(self, ms: u64) -> u64 {
         // Millionths per second times milliseconds are billionths.
         u64::try_from(self.0.saturating_mul(ms.into()) / 1_000_000_000).unwrap_or(u64::MAX)
     }

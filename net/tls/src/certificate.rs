@@ -73,12 +73,12 @@ impl Certificate {
     }
 
     /// Returns whether this certificate's issuer is the subject of `other`.
-    pub fn is_issued_by(&self, other: &Self) -> bool {
+    pub(crate) fn is_issued_by(&self, other: &Self) -> bool {
         self.issuer_der == other.subject_der
     }
 
     /// Returns whether the issuer equals the subject, as in a root CA certificate.
-    pub fn is_self_issued(&self) -> bool {
+    pub(crate) fn is_self_issued(&self) -> bool {
         self.issuer_der == self.subject_der
     }
 }

@@ -55,7 +55,7 @@ impl Settings {
     }
 
     /// Whether the topic pattern selects topics that only a listing of the source can find.
-    pub fn has_unnamed_topics(&self) -> bool {
+    pub(crate) fn has_unnamed_topics(&self) -> bool {
         literal_names(&self.topics).count() < alternatives(&self.topics).count()
     }
 

@@ -114,7 +114,7 @@ impl Quorum {
     }
 
     /// Whether this node leads `epoch` and currently accepts records.
-    pub fn may_propose(&self, epoch: i32) -> bool {
+    pub(crate) fn may_propose(&self, epoch: i32) -> bool {
         matches!(self.role, Role::Leader(_)) && epoch == self.epoch && self.outbox.is_clear()
     }
 

@@ -73,7 +73,7 @@ pub const VOTERS_MAX: usize = 5;
 pub const NO_TICKET: u64 = u64::MAX;
 
 /// How far an offline recovery raises the epoch: more than the old voters can reach by elections.
-pub const RECOVERY_EPOCHS: i32 = 1 << 24;
+pub(crate) const RECOVERY_EPOCHS: i32 = 1 << 24;
 
 /// Whether a controller that is not a voter joins the voter set automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -35,7 +35,8 @@ use crate::message::{
 use crate::wire::responses::Content;
 use crate::{Action, Config, Quorum, Voters, records};
 
-pub use start::{StartError, Starting, snapshot_id, snapshot_name};
+pub(crate) use start::snapshot_name;
+pub use start::{StartError, Starting, snapshot_id};
 
 /// The maximum number of log bytes in one response.
 const READ_BYTES: u32 = 1 << 20;

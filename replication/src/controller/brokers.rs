@@ -12,7 +12,7 @@ use crate::types::BrokerId;
 
 /// The number of producer ids in a block. It equals Kafka's, so that Kafka and Millrace brokers can
 /// share a cluster.
-pub const PRODUCER_ID_BLOCK_LEN: i64 = 1000;
+pub(crate) const PRODUCER_ID_BLOCK_LEN: i64 = 1000;
 
 /// The identity that a broker registers at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use crate::record::{BrokerRegistrationChangeRecord, Record};
 use crate::types::BrokerId;
 
 /// The maximum number of elections in one round of leader balancing. Kafka has the same limit.
-pub const ELECTIONS_PER_BALANCE_MAX: usize = 1000;
+pub(crate) const ELECTIONS_PER_BALANCE_MAX: usize = 1000;
 
 /// Returns the change records for `partitions` after a broker state change or an election.
 ///

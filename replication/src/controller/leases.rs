@@ -56,7 +56,7 @@ impl LeaseState {
     }
 
     /// Whether records could be lost if a follower that `may_lead` replaced the broker.
-    pub fn is_at_risk(&self, may_lead: impl Fn(BrokerId) -> bool) -> bool {
+    pub(crate) fn is_at_risk(&self, may_lead: impl Fn(BrokerId) -> bool) -> bool {
         match self {
             Self::Unused => false,
             Self::Held => true,

@@ -26,7 +26,7 @@ pub const EFFECTIVE_SETTINGS: [&str; 9] = [
     "retention.ms",
 ];
 /// The topic settings that follow the source topic's own overrides.
-pub const OVERRIDDEN_SETTINGS: [&str; 11] = [
+pub(crate) const OVERRIDDEN_SETTINGS: [&str; 11] = [
     "compression.gzip.level",
     "compression.lz4.level",
     "compression.zstd.level",

@@ -2,7 +2,7 @@
 
 /// The maximum length of a topic name. It leaves room for `-` and the partition number in a file
 /// name.
-pub const TOPIC_NAME_CHARS_MAX: usize = 249;
+pub(crate) const TOPIC_NAME_CHARS_MAX: usize = 249;
 
 /// The reason why a topic name is invalid. The messages are Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

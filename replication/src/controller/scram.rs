@@ -13,7 +13,7 @@ use crate::record::{
 };
 
 /// The valid range of the SCRAM iteration count.
-pub const SCRAM_ITERATIONS: RangeInclusive<i32> = 4096..=16_384;
+pub(crate) const SCRAM_ITERATIONS: RangeInclusive<i32> = 4096..=16_384;
 /// The protocol ids of SCRAM-SHA-256 and SCRAM-SHA-512.
 const MECHANISMS: RangeInclusive<i8> = 1..=2;
 

@@ -23,7 +23,7 @@ pub const STORE_ID: &str = "millrace.tier.store.id";
 /// The prefix of the cluster-wide settings that name deleted data, until the store has none of it.
 pub const DELETED: &str = "millrace.tier.deleted.";
 /// The cluster-wide setting that holds the [history](super::history).
-pub const HISTORY: &str = "millrace.tier.history";
+pub(crate) const HISTORY: &str = "millrace.tier.history";
 /// The cluster-wide setting with which the operator chooses the metadata over the newest backup.
 pub const SUPERSEDED: &str = "millrace.tier.superseded.backup";
 /// The cluster-wide setting that marks a rehearsal.

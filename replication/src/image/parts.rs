@@ -210,7 +210,7 @@ pub struct ControllerRegistration {
 pub type QuotaEntity = BTreeMap<String, Option<String>>;
 
 /// A user's SCRAM credential.
-pub type ScramCredential = UserScramCredentialRecord;
+pub(crate) type ScramCredential = UserScramCredentialRecord;
 
 /// An access control entry.
 pub type AccessControlEntry = AccessControlEntryRecord;

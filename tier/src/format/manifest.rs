@@ -162,7 +162,7 @@ impl Manifest {
     pub(crate) const UNKNOWN_WRITER: u64 = 0;
 
     /// Returns the state of a partition that has no manifest yet.
-    pub fn absent(prefix: Prefix) -> Self {
+    pub(crate) fn absent(prefix: Prefix) -> Self {
         Self {
             prefix,
             version: None,
@@ -184,7 +184,7 @@ impl Manifest {
     }
 
     /// Returns the entry that contains `offset`, and all later ones.
-    pub fn entries_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub(crate) fn entries_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = &Entry> {
         let offset = offset.max(self.start);
         let pages = &self.pages[self.pages.partition_point(|page| !page.ends_after(offset))..];
         let runs = pages.iter().map(|page| &*page.entries).chain([&*self.recent]);
@@ -197,7 +197,7 @@ impl Manifest {
     }
 
     /// Returns the offset at which the provisional entries begin, or else the end.
-    pub fn sealed_end(&self) -> Offset {
+    pub(crate) fn sealed_end(&self) -> Offset {
         self.provisional().first().map_or(self.end, |entry| entry.id.base.max(self.start))
     }
 
@@ -261,7 +261,7 @@ impl Manifest {
 
     /// Returns the offset up to which a log with these epochs and this end has the tier's history.
     /// The rule is that by which a follower finds where it diverges. Source: KIP-101, KIP-279.
-    pub fn common_end(&self, local: &LeaderEpochs, log_end: Offset) -> Offset {
+    pub(crate) fn common_end(&self, local: &LeaderEpochs, log_end: Offset) -> Offset {
         let mut end = self.end;
         let epochs = if local.latest().is_some() { self.epochs.entries() } else { &[] };
         // Search for the tier's latest epoch that the log has too.

@@ -80,7 +80,7 @@ impl Change {
 
     /// Records the sysctl that changes as a side effect.
     #[must_use]
-    pub fn with_twin(mut self, name: &str) -> Self {
+    pub(crate) fn with_twin(mut self, name: &str) -> Self {
         if let Self::Write { twin, .. } = &mut self {
             *twin = Some(sysctl_path(name));
         }

@@ -36,7 +36,7 @@ pub struct OverloadStep {
 
 impl OverloadStep {
     /// Returns the median of the acknowledged throughput.
-    pub fn mb_per_s(&self) -> f64 {
+    pub(crate) fn mb_per_s(&self) -> f64 {
         self.median_of(|run| run.mb_per_s)
     }
 
@@ -62,7 +62,7 @@ pub struct OverloadResult {
 
 impl OverloadResult {
     /// Returns whether any throughput may be the generator's limit instead of the broker's.
-    pub fn is_generator_limited(&self) -> bool {
+    pub(crate) fn is_generator_limited(&self) -> bool {
         self.all_steps().any(OverloadStep::is_generator_limited)
     }
 

@@ -77,7 +77,7 @@ pub(crate) fn addresses(fd: BorrowedFd<'_>) -> io::Result<(SocketAddr, SocketAdd
 
 /// Receives up to `length` bytes into the spare capacity of `buffer`. It fails with EAGAIN instead
 /// of blocking, and 0 means the end of the stream.
-pub fn receive_append(
+pub(crate) fn receive_append(
     fd: BorrowedFd<'_>,
     buffer: &mut Vec<u8>,
     length: usize,

@@ -35,7 +35,7 @@ const READ_BYTES: u32 = 4 << 20;
 const SNAPSHOT_SUFFIX: &str = ".checkpoint";
 
 /// Returns a snapshot's file name, in Kafka's format.
-pub fn snapshot_name(id: LogEnd) -> String {
+pub(crate) fn snapshot_name(id: LogEnd) -> String {
     crate::snapshot::name(id.offset, id.epoch)
 }
 

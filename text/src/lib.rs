@@ -13,7 +13,7 @@ pub mod version;
 
 pub use escapes::printable;
 pub use nearest::{misspelled, nearest};
-pub use time::{ParsedTimestamp, format_timestamp, parse_iso_duration, parse_timestamp};
+pub use time::{ParsedTimestamp, format_timestamp, parse_java_duration, parse_timestamp};
 
 /// Formats `host:port`, with an IPv6 address in brackets.
 pub fn host_and_port(host: &str, port: impl std::fmt::Display) -> String {

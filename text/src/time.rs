@@ -1,8 +1,11 @@
-//! Converts between Kafka's milliseconds and the timestamps and durations of ISO 8601.
+//! Converts between Kafka's milliseconds and the text of timestamps and durations.
 
+use std::sync::LazyLock;
+
+use jiff::SignedDuration;
 use jiff::civil::{DateTime, Time};
-use jiff::fmt::temporal::{Pieces, SpanParser};
-use jiff::{SignedDuration, SpanRelativeTo};
+use jiff::fmt::temporal::Pieces;
+use regex::Regex;
 
 /// Civil times are used because `jiff::Timestamp` lacks the last day of 9999, on which certificates
 /// without an expiry end.
@@ -44,19 +47,27 @@ pub fn parse_timestamp(text: &str) -> Option<ParsedTimestamp> {
     Some(ParsedTimestamp { ms: local_ms - offset_ms, has_zone: offset.is_some() })
 }
 
-/// Parses `PnDTnHnMn.nS` into milliseconds, rounded down. The duration must not be negative.
-pub fn parse_iso_duration(text: &str) -> Option<i64> {
-    let span = SpanParser::new().parse_span(text).ok()?;
+/// Parses `PnDTnHnMn.nS` into milliseconds, as Java's `Duration` does. Each part may have a sign,
+/// but their sum must not be negative.
+///
+/// Stored settings have this syntax, which differs from that of ISO 8601 and so from `jiff`'s.
+pub fn parse_java_duration(text: &str) -> Option<i64> {
+    static SYNTAX: LazyLock<Regex> = LazyLock::new(|| {
+        let n = r"([-+]?\d+)";
+        let time = format!(r"T(?:{n}H)?(?:{n}M)?(?:{n}(?:[.,](\d{{0,9}}))?S)?");
+        Regex::new(&format!(r"(?i-u)^\+?P(?:{n}D)?(?:{time})?$")).expect("the pattern is valid")
+    });
 
-    // Kafka must be able to read a stored setting, and Java has no weeks and only fractions of seconds.
-    let has_other_fraction = text.contains(['.', ',']) && !text.ends_with(['S', 's']);
-    if span.is_negative() || text.contains(['W', 'w']) || has_other_fraction {
-        return None;
+    let parts = SYNTAX.captures(text).filter(|_| !text.ends_with(['P', 'p', 'T', 't']))?;
+    let part = |index| parts.get(index).map_or("0", |part| part.as_str());
+
+    // The fraction has the sign of the seconds, and is truncated or padded to three digits.
+    let fraction_ms: i64 = format!("{:0<3.3}", part(5)).parse().ok()?;
+    let mut ms = if part(4).starts_with('-') { -fraction_ms } else { fraction_ms };
+    for (index, unit_ms) in (1..).zip([86_400_000, 3_600_000, 60_000, 1_000]) {
+        ms = ms.checked_add(part(index).parse::<i64>().ok()?.checked_mul(unit_ms)?)?;
     }
-
-    // This fails for months and years, which have no fixed length.
-    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-    duration.as_millis().try_into().ok()
+    (ms >= 0).then_some(ms)
 }
 
 #[cfg(test)]
@@ -96,15 +107,16 @@ mod tests {
 
     #[test]
     fn durations_have_the_units_of_java() {
-        assert_eq!(parse_iso_duration("P1D"), Some(86_400_000));
-        assert_eq!(parse_iso_duration("+PT1H30M"), Some(5_400_000));
-        assert_eq!(parse_iso_duration("p2dt0.25s"), Some(172_800_250));
-        assert_eq!(parse_iso_duration("PT0S"), Some(0));
+        assert_eq!(parse_java_duration("P1D"), Some(86_400_000));
+        assert_eq!(parse_java_duration("+PT1H30M"), Some(5_400_000));
+        assert_eq!(parse_java_duration("p2dt0.25s"), Some(172_800_250));
+        assert_eq!(parse_java_duration("PT1H-5M-0,5S"), Some(3_299_500));
+        assert_eq!(parse_java_duration("PT0S"), Some(0));
 
         for text in
             ["", "P", "PT", "1D", "P1H", "PT1D", "PT1.5H", "PT-1S", "-PT1S", "P1DT", "P1W", "P1M"]
         {
-            assert_eq!(parse_iso_duration(text), None, "{text}");
+            assert_eq!(parse_java_duration(text), None, "{text}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The values of `share.auto.offset.reset`.
 
-use millrace_text::parse_iso_duration;
+use millrace_text::parse_java_duration;
 
 /// Where a share group starts in a partition for which it has no start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ impl OffsetReset {
         match text {
             "earliest" => Some(Self::Earliest),
             "latest" => Some(Self::Latest),
-            _ => parse_iso_duration(text.strip_prefix("by_duration:")?).map(Self::ByDuration),
+            _ => parse_java_duration(text.strip_prefix("by_duration:")?).map(Self::ByDuration),
         }
     }
 }

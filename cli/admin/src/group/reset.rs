@@ -16,7 +16,7 @@ use millrace_cli_base::selector::{SELECTOR, Selector, indexes};
 use millrace_cli_base::{files, now_ms};
 use millrace_client::group::GroupMember;
 use millrace_net::messages::metadata::MetadataResponseTopic;
-use millrace_text::parse_iso_duration;
+use millrace_text::parse_java_duration;
 use millrace_text::units::Unit;
 use millrace_wire::TopicPartition;
 use serde_json::{Value, json};
@@ -414,7 +414,7 @@ fn parse_csv(text: &str, only: Option<&str>) -> Result<BTreeMap<String, Offsets>
 
 /// Parses a duration with units, or one of ISO 8601, into milliseconds.
 fn duration_ms(text: &str) -> Result<i64, String> {
-    let ms = Unit::MILLISECONDS.convert(text).ok().or_else(|| parse_iso_duration(text));
+    let ms = Unit::MILLISECONDS.convert(text).ok().or_else(|| parse_java_duration(text));
     ms.ok_or_else(|| format!("'{text}' is not a duration such as 7d, 1h30m, P7D or PT10.5S"))
 }
 

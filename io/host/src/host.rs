@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use procfs_core::{ExplicitSystemInfo, FromRead, FromReadSI, IoPressure, Meminfo};
+use procfs_core::{ExplicitSystemInfo, FromRead, FromReadSI, IoPressure};
 
 use crate::{Process, TICK_NS};
 
@@ -74,15 +74,15 @@ impl Host {
         self.text("/proc/sys/kernel/hostname")
     }
 
-    /// Returns how the machine's memory is used, in bytes.
-    pub fn meminfo(&self) -> Option<Meminfo> {
-        self.parse("/proc/meminfo")
+    /// Returns one size of `/proc/meminfo` in bytes, such as `Cached`. The library's parser would
+    /// fail as a whole in a sandbox that omits some lines.
+    pub fn memory_bytes(&self, name: &str) -> Option<u64> {
+        self.field("/proc/meminfo", &format!("{name}:")).map(|kib| kib << 10)
     }
 
-    /// Returns the machine's memory in bytes. The broker sizes its buffers from this, so it must not
-    /// depend on the other fields of [`Self::meminfo`], which a sandbox may omit.
+    /// Returns the machine's memory in bytes.
     pub fn installed_memory(&self) -> Option<u64> {
-        self.field("/proc/meminfo", "MemTotal:").map(|kib| kib << 10)
+        self.memory_bytes("MemTotal")
     }
 
     /// Returns the time since boot in which at least one task waited for I/O.
@@ -204,7 +204,7 @@ pub(crate) mod tests {
     fn files_of_this_machine_are_parsed() {
         let host = Host::here();
 
-        assert_eq!(host.meminfo().map(|memory| memory.mem_total), host.installed_memory());
+        assert!(host.installed_memory() > host.memory_bytes("Cached"));
         assert!(host.boot_time_s() > Some(0));
         assert!(host.machine_times().is_some_and(|times| times.total >= times.busy));
     }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use procfs_core::process::{self, Io, LimitValue, Schedstat, SmapsRollup, Stat, Status};
+use procfs_core::process::{self, Io, LimitValue, Schedstat, SmapsRollup, Stat, StatM, Status};
 
 use crate::Host;
 
@@ -67,6 +67,12 @@ impl Process {
         self.files.parse("status")
     }
 
+    /// Returns the resident set size. Unlike [`Self::status`], this works with an emulated `/proc`
+    /// that omits lines.
+    pub fn resident_pages(&self) -> Option<u64> {
+        Some(self.files.parse::<StatM>("statm")?.resident)
+    }
+
     /// Returns the counters of I/O.
     pub fn io(&self) -> Option<Io> {
         self.files.parse("io")
@@ -126,6 +132,7 @@ mod tests {
 
         assert_eq!(own.stat().map(|stat| stat.comm), own.name());
         assert!(own.status().unwrap().vmrss > Some(0));
+        assert!(own.resident_pages() > Some(0));
         assert!(own.limits().unwrap().open_files_hard > Some(0));
         assert!(own.proportional_bytes() > Some(0));
         assert!(own.threads().iter().any(|(id, _)| *id == std::process::id()));

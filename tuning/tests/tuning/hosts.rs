@@ -51,7 +51,7 @@ const GOOD: &[(&str, &str)] = &[
 ];
 
 /// These files need all their lines. They start as this machine's, and a test replaces some lines.
-const TABLES: [&str; 3] = ["/proc/meminfo", "/proc/self/limits", "/proc/self/status"];
+const TABLES: [&str; 2] = ["/proc/self/limits", "/proc/self/status"];
 
 /// Returns the name at the start of a line of such a file.
 fn name_of(line: &str) -> &str {

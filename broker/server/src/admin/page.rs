@@ -58,14 +58,14 @@ pub(super) fn storage(sources: &MetricSources) -> String {
         })
     });
 
-    let memory = Host::here().meminfo();
+    let host = Host::here();
     let io = Process::own().io();
 
     text(&json!({
         "log_dirs": log_dirs.collect::<Value>(),
-        "cached_bytes": memory.as_ref().map(|memory| memory.cached),
-        "dirty_bytes": memory.as_ref().map(|memory| memory.dirty),
-        "writeback_bytes": memory.as_ref().map(|memory| memory.writeback),
+        "cached_bytes": host.memory_bytes("Cached"),
+        "dirty_bytes": host.memory_bytes("Dirty"),
+        "writeback_bytes": host.memory_bytes("Writeback"),
         "read_bytes": io.map(|io| io.read_bytes),
         "written_bytes": io.map(|io| io.write_bytes),
     }))

@@ -1,6 +1,7 @@
 //! Reads this process's resource usage from `/proc`.
 
 use millrace_host::{Host, Process, TICK_NS};
+use millrace_uring::sys;
 
 const TICK_US: u64 = TICK_NS / 1_000;
 
@@ -25,7 +26,7 @@ impl ProcessUsage {
 
         Self {
             cpu_us: (stat.utime + stat.stime) * TICK_US,
-            resident_bytes: process.status().and_then(|status| status.vmrss).unwrap_or(0) << 10,
+            resident_bytes: process.resident_pages().unwrap_or(0) * sys::page_bytes() as u64,
             virtual_bytes: stat.vsize,
             open_fds: process.descriptors().count(),
             threads: stat.num_threads.unsigned_abs(),

@@ -34,7 +34,7 @@ fn check_swap(host: &Host, findings: &mut Vec<Finding>) {
         role: Role::Root,
     };
 
-    let swap = host.meminfo().map_or(0, |memory| memory.swap_total);
+    let swap = host.memory_bytes("SwapTotal").unwrap_or(0);
     let swappiness = host.number("/proc/sys/vm/swappiness").unwrap_or(0);
     let is_eager = swap > 0 && swappiness > SWAPPINESS_MAX;
     let grade = if is_eager { Grade::Advice } else { Grade::Good };

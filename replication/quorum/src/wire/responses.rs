@@ -274,57 +274,39 @@ pub fn read(
     key: ApiKey,
     version: i16,
 ) -> Result<(ResponseStatus, ResponseBody), WireError> {
+    // The three APIs of an election have these fields, but each in its own generated types.
+    macro_rules! read_election_response {
+        ($request:ty) => {{
+            let (_, body) = read_response::<$request>(frame, version)?;
+            let nodes =
+                body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
+            let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
+                return Ok(code_only_response(missing_partition_error(body.error_code)));
+            };
+
+            let status = read_status(
+                body.error_code,
+                partition.error_code,
+                partition.leader_id,
+                partition.leader_epoch,
+                nodes,
+            );
+            (status, partition)
+        }};
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the keys are Kafka's")]
     Ok(match key {
         ApiKey::Vote => {
-            let (_, body) = read_response::<VoteRequest>(frame, version)?;
-            let nodes =
-                body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
-            let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
-                return Ok(code_only_response(missing_partition_error(body.error_code)));
-            };
-
-            let status = read_status(
-                body.error_code,
-                partition.error_code,
-                partition.leader_id,
-                partition.leader_epoch,
-                nodes,
-            );
+            let (status, partition) = read_election_response!(VoteRequest);
             (status, ResponseBody::Vote { granted: partition.vote_granted })
         }
         ApiKey::BeginQuorumEpoch => {
-            let (_, body) = read_response::<BeginQuorumEpochRequest>(frame, version)?;
-            let nodes =
-                body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
-            let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
-                return Ok(code_only_response(missing_partition_error(body.error_code)));
-            };
-
-            let status = read_status(
-                body.error_code,
-                partition.error_code,
-                partition.leader_id,
-                partition.leader_epoch,
-                nodes,
-            );
+            let (status, _) = read_election_response!(BeginQuorumEpochRequest);
             (status, ResponseBody::Nothing)
         }
         ApiKey::EndQuorumEpoch => {
-            let (_, body) = read_response::<EndQuorumEpochRequest>(frame, version)?;
-            let nodes =
-                body.node_endpoints.into_iter().map(|node| (node.node_id, node.host, node.port));
-            let Some(partition) = first_partition(body.topics, |topic| topic.partitions) else {
-                return Ok(code_only_response(missing_partition_error(body.error_code)));
-            };
-
-            let status = read_status(
-                body.error_code,
-                partition.error_code,
-                partition.leader_id,
-                partition.leader_epoch,
-                nodes,
-            );
+            let (status, _) = read_election_response!(EndQuorumEpochRequest);
             (status, ResponseBody::Nothing)
         }
         ApiKey::Fetch => read_fetch(read_response::<FetchRequest>(frame, version)?.1),

@@ -313,20 +313,7 @@ const PARTITION_COLUMNS: [&str; 7] =
 impl Describe {
     /// Describes the topics. A missing topic is reported and does not stop the others.
     fn run(self) -> Result<(), CliError> {
-        let mut cluster = self.common.connect()?;
-        let mut values = Vec::new();
-        let mut failures = Failures::default();
-        for name in &self.names {
-            match self.describe_one(&mut cluster, name) {
-                Ok(value) => values.extend(value),
-                Err(error) => failures.record(error)?,
-            }
-        }
-
-        if self.common.output().is_json() && !values.is_empty() {
-            output::json(&Value::Array(values))?;
-        }
-        failures.into_result()
+        self.common.describe_each(&self.names, |cluster, name| self.describe_one(cluster, name))
     }
 
     /// Prints a topic, or returns it as JSON with `--json`.

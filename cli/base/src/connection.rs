@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use millrace_client::{Properties, Security};
+use serde_json::Value;
 
 use crate::address::Addresses;
 use crate::cluster::Cluster;
-use crate::error::CliError;
+use crate::error::{CliError, Failures};
 use crate::key_value;
 use crate::output::{self, Output};
 use crate::profile::store::{self, SavedProfile, Store};
@@ -61,6 +62,29 @@ impl Common {
     /// Returns the output format that the options select.
     pub const fn output(&self) -> Output {
         Output::new(self.json)
+    }
+
+    /// Connects and describes each name. `describe` prints it, or returns it for one JSON array. A
+    /// failure is reported and does not stop the other names.
+    pub fn describe_each(
+        &self,
+        names: &[String],
+        describe: impl Fn(&mut Cluster, &str) -> Result<Option<Value>, CliError>,
+    ) -> Result<(), CliError> {
+        let mut cluster = self.connect()?;
+        let mut values = Vec::new();
+        let mut failures = Failures::default();
+        for name in names {
+            match describe(&mut cluster, name) {
+                Ok(value) => values.extend(value),
+                Err(error) => failures.record(error)?,
+            }
+        }
+
+        if self.json && !values.is_empty() {
+            output::json(&Value::Array(values))?;
+        }
+        failures.into_result()
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use millrace_cli_base::cluster::Cluster;
 use millrace_cli_base::connection::Common;
-use millrace_cli_base::error::{CliError, Failures, check};
+use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::offsets::{EARLIEST, LATEST, available_offsets};
 use millrace_cli_base::output::{self, objects, table};
 use millrace_net::ErrorCode;
@@ -91,20 +91,7 @@ type Positions = BTreeMap<TopicPartition, Position>;
 impl Describe {
     /// Describes the groups. A missing group is reported and does not stop the others.
     pub(super) fn run(self) -> Result<(), CliError> {
-        let mut cluster = self.common.connect()?;
-        let mut values = Vec::new();
-        let mut failures = Failures::default();
-        for name in &self.names {
-            match self.describe_one(&mut cluster, name) {
-                Ok(value) => values.extend(value),
-                Err(error) => failures.record(error)?,
-            }
-        }
-
-        if self.common.output().is_json() && !values.is_empty() {
-            output::json(&Value::Array(values))?;
-        }
-        failures.into_result()
+        self.common.describe_each(&self.names, |cluster, name| self.describe_one(cluster, name))
     }
 
     /// Prints a group, or returns it as JSON with `--json`.

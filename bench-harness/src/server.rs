@@ -14,6 +14,7 @@ use clap::ValueEnum;
 use millrace_load::process::{
     ServerDir, ServerProcess, free_port, loopback, millrace_command, on_cpus,
 };
+use millrace_load::retry::retry;
 use millrace_uring::sys;
 use prometheus_parse::{Scrape, Value};
 
@@ -304,6 +305,18 @@ impl Server {
     /// Returns the last lines that the server has logged.
     pub(crate) fn log_tail(&self) -> String {
         self.dir.log_tail()
+    }
+
+    /// Waits until the cleaner's checkpoint lists partition 0 of a topic.
+    pub(crate) fn await_compacted(&self, topic: &str, limit: Duration) -> Result<()> {
+        let path = self.log_dir().join("cleaner-offset-checkpoint");
+        let entry = format!("{topic} 0 ");
+        retry(Duration::from_millis(10), limit, || {
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            let is_listed = text.lines().any(|line| line.starts_with(&entry));
+            ensure!(is_listed, "{} does not report {topic} as compacted", path.display());
+            Ok(())
+        })
     }
 
     /// Returns one metric, or 0 if the server does not report it.

@@ -11,6 +11,7 @@ use millrace_net::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use millrace_net::messages::delete_topics::DeleteTopicsRequest;
+use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
@@ -20,6 +21,7 @@ use millrace_net::messages::list_offsets::{
 use millrace_net::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 
 use crate::generator::Leader;
+use crate::retry::retry;
 
 /// A plaintext connection that sends requests in fixed versions, without negotiation.
 #[derive(Debug)]
@@ -110,6 +112,21 @@ impl Client {
         }
         ensure!(!leaders.is_empty(), "topic {name} has no leaders");
         Ok(leaders)
+    }
+
+    /// Waits for a group's coordinator. The first request creates the offsets topic.
+    pub fn await_coordinator(&mut self, group: &str) -> Result<SocketAddr> {
+        let started = Instant::now();
+        let request = FindCoordinatorRequest { key: group.to_owned(), ..Default::default() };
+        loop {
+            let response = self.call(&request, 2)?;
+            let code = response.error_code;
+            if code == 0 {
+                return Ok(SocketAddr::new(response.host.parse()?, u16::try_from(response.port)?));
+            }
+            ensure!(started.elapsed() < TIMEOUT, "group {group} has no coordinator: error {code}");
+            std::thread::sleep(Duration::from_millis(50));
+        }
     }
 
     /// Waits until every partition of a topic has a leader that responds.
@@ -215,15 +232,8 @@ fn metadata_of(topic: &str) -> MetadataRequest {
 /// Waits until a server responds to ApiVersions, and returns how long that took.
 pub fn await_response(addr: SocketAddr, timeout: Duration) -> Result<Duration> {
     let started = Instant::now();
-    loop {
-        let response = Client::connect(addr)
-            .and_then(|mut client| client.call(&ApiVersionsRequest::default(), 0));
-        match response {
-            Ok(_) => return Ok(started.elapsed()),
-            Err(error) if started.elapsed() > timeout => {
-                return Err(error).context(format!("no response from {addr}"));
-            }
-            Err(_) => std::thread::sleep(Duration::from_micros(500)),
-        }
-    }
+    let greet = || Client::connect(addr)?.call(&ApiVersionsRequest::default(), 0);
+    retry(Duration::from_micros(500), timeout, greet)
+        .context(format!("no response from {addr}"))?;
+    Ok(started.elapsed())
 }

@@ -1,7 +1,7 @@
 //! The parts of the benchmark that the tuner also uses. The broker links this crate, so it has no
 //! command line, reports or plots.
 //!
-//! - [`process`] launches a server, and [`client`] prepares its topics.
+//! - [`process`] launches a server, [`retry`] waits for it, and [`client`] prepares its topics.
 //! - [`generator`] sends prebuilt requests over many connections from one thread.
 //! - [`plan`] describes a workload, and [`workloads`] has the named ones.
 //! - [`meter`] reads the CPU time and memory of a process, and [`stats`] summarizes the samples.
@@ -16,6 +16,7 @@ pub mod generator;
 pub mod meter;
 pub mod plan;
 pub mod process;
+pub mod retry;
 pub mod rng;
 pub mod stats;
 pub mod workloads;

@@ -23,6 +23,7 @@ use millrace_load::generator::{
     self, BatchShape, Outcome, Pace, ProducePlan, ProduceShape, RunOptions, build_keyed_batch,
 };
 use millrace_load::meter;
+use millrace_load::retry::retry;
 use millrace_load::rng::Rng;
 use millrace_load::stats::{Estimate, estimate, estimate_by, median_by};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -414,12 +415,11 @@ fn enable_compaction(client: &mut Client) -> Result<()> {
 }
 
 fn await_metric(server: &Server, name: &str, holds: impl Fn(f64) -> bool) -> Result<()> {
-    let started = Instant::now();
-    while !holds(server.metric(name)) {
-        ensure!(started.elapsed() < TIMEOUT, "{name} is still {}", server.metric(name));
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    Ok(())
+    retry(Duration::from_millis(20), TIMEOUT, || {
+        let value = server.metric(name);
+        ensure!(holds(value), "{name} is still {value}");
+        Ok(())
+    })
 }
 
 /// Sets the cleaner's rate limit, and waits until it takes effect or the compaction has finished.
@@ -591,7 +591,7 @@ pub fn compaction_quiet(
         let before = meter::read(server.pid())?;
         let started = Instant::now();
         enable_compaction(&mut client)?;
-        await_cleaned(&server)?;
+        server.await_compacted(DIRTY, COMPACTION_TIMEOUT)?;
         let seconds = started.elapsed().as_secs_f64();
         let cpu = meter::read(server.pid())?.since(before).cpu_ns as f64 / 1e9;
         let cached_after = cached_bytes(&server.log_dir(), TAIL);
@@ -616,22 +616,6 @@ pub fn compaction_quiet(
 
     let title = "one compaction without other load".to_owned();
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
-}
-
-/// Waits until the cleaner's checkpoint lists the partition of [`DIRTY`].
-fn await_cleaned(server: &Server) -> Result<()> {
-    let started = Instant::now();
-    let path = server.log_dir().join("cleaner-offset-checkpoint");
-    loop {
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
-        if text.lines().any(|line| line.starts_with(&format!("{DIRTY} 0 "))) {
-            return Ok(());
-        }
-        if started.elapsed() > COMPACTION_TIMEOUT {
-            bail!("{} does not report {DIRTY} as compacted", path.display());
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 /// Returns the segment files of all partitions of a topic.

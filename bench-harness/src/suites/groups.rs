@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use millrace_load::client::{Client, ConfigOf};
 use millrace_load::meter;
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -59,7 +58,7 @@ pub fn group_load(
     let mut server = Server::start(spec, placement)?;
     let mut client = Client::connect(server.addr())?;
     client.create_topic(TOPIC, options.partitions, &[])?;
-    find_coordinator(&mut client)?;
+    client.await_coordinator("g0")?;
 
     let started = Instant::now();
     commit(&mut client, options)?;
@@ -76,7 +75,7 @@ pub fn group_load(
 
     let mut client = Client::connect(server.addr())?;
     client.set_configs(ConfigOf::Broker(""), &[("log.cleaner.min.compaction.lag.ms", "0")])?;
-    await_cleaned(&server)?;
+    server.await_compacted("__consumer_offsets", TIMEOUT)?;
     remove_snapshot(&server);
     rows.push(load(&mut server, "compacted log")?);
 
@@ -90,21 +89,6 @@ pub fn group_load(
     );
     let columns = ["from", "log MB", "records read", "s", "CPU-s", "million records/CPU-s"];
     Ok(Figures { title, columns: columns.map(str::to_owned).to_vec(), rows })
-}
-
-/// Waits for a coordinator. The first request creates the offsets topic.
-fn find_coordinator(client: &mut Client) -> Result<()> {
-    let started = Instant::now();
-    let request =
-        FindCoordinatorRequest { key: "g0".to_owned(), ..FindCoordinatorRequest::default() };
-    loop {
-        let response = client.call(&request, 2)?;
-        if response.error_code == 0 {
-            return Ok(());
-        }
-        ensure!(started.elapsed() < TIMEOUT, "no coordinator: error code {}", response.error_code);
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 /// Creates the history of offset commits, in bursts of up to [`DEPTH`] requests.
@@ -196,20 +180,6 @@ fn await_snapshot(server: &Server) -> Result<bool> {
             Some(_) => {}
         }
         ensure!(started.elapsed() < TIMEOUT, "the coordinator took no snapshot");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
-/// Waits until the cleaner's checkpoint lists the offsets partition.
-fn await_cleaned(server: &Server) -> Result<()> {
-    let started = Instant::now();
-    let path = server.log_dir().join("cleaner-offset-checkpoint");
-    loop {
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
-        if text.lines().any(|line| line.starts_with("__consumer_offsets 0 ")) {
-            return Ok(());
-        }
-        ensure!(started.elapsed() < TIMEOUT, "the log was not compacted");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::thread::ScopedJoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hdrhistogram::Histogram;
@@ -19,6 +19,7 @@ use millrace_client::Security;
 use millrace_load::generator::{BatchShape, build_batch};
 use millrace_load::meter;
 use millrace_load::process::free_port;
+use millrace_load::retry::retry;
 use millrace_load::stats::{estimate, median_by};
 use millrace_net::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use millrace_uring::sys::{self, Poller};
@@ -147,15 +148,8 @@ pub(super) fn with_tls(spec: &Spec, directory: &Path, protocol: &str) -> Result<
 
 /// Connects the measured client once the broker has started, creates its topic and warms it up.
 fn first_client(addr: SocketAddr, security: &Security) -> Result<Broker> {
-    let started = Instant::now();
-    let mut broker = loop {
-        match Broker::connect(&addr.to_string(), security) {
-            Err(_) if started.elapsed() < START_TIMEOUT => {
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            connected => break connected?,
-        }
-    };
+    let connect = || Broker::connect(&addr.to_string(), security);
+    let mut broker = retry(Duration::from_millis(20), START_TIMEOUT, connect)?;
 
     let partitions = 1;
     let replicas = 1;

@@ -9,6 +9,7 @@ use millrace_load::generator::{
     self, BatchShape, Pace, Plan as _, ProducePlan, ProduceShape, RunOptions,
 };
 use millrace_load::meter;
+use millrace_load::retry::retry;
 use millrace_load::stats::median;
 
 use crate::figures::Figures;
@@ -126,10 +127,8 @@ fn under_load(spec: &Spec, options: StartOptions, placement: &Placement) -> Resu
             let started = Instant::now();
             server.restart()?;
             // Kafka responds before it leads its partitions.
-            while let Err(error) = generator::run(server.addr(), &mut plan, single_request) {
-                ensure!(started.elapsed() < Duration::from_mins(1), error);
-                std::thread::sleep(Duration::from_millis(10));
-            }
+            let produce = || generator::run(server.addr(), &mut plan, single_request);
+            retry(Duration::from_millis(10), Duration::from_mins(1), produce)?;
             let first_ms = ms(started.elapsed());
 
             Client::connect(server.addr())?.await_leaders(TOPIC, partitions)?;

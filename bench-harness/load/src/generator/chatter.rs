@@ -3,13 +3,11 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use millrace_net::Request;
 use millrace_net::header::{request_frame, response_frame};
 use millrace_net::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use millrace_net::messages::find_coordinator::FindCoordinatorRequest;
 use millrace_net::messages::heartbeat::HeartbeatRequest;
 use millrace_net::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use millrace_net::messages::metadata::MetadataRequest;
@@ -24,8 +22,6 @@ const PARTITIONS: i32 = 16;
 const POLL_MS: i32 = 2;
 /// Members must outlast the runs of all other arms.
 const SESSION_MS: i32 = 1_800_000;
-/// The maximum number of attempts to find a coordinator.
-const TRIES_MAX: usize = 600;
 
 /// The request that each connection repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,7 +192,7 @@ fn heartbeats(client: &mut Client, count: usize) -> Result<Vec<Exchange>> {
     // All joins are sent first, because each new group waits for further members.
     let mut joining = Vec::new();
     for group_id in (0..count).map(|number| format!("bench-{number}")) {
-        let addr = coordinator(client, &group_id)?;
+        let addr = client.await_coordinator(&group_id)?;
         let request = JoinGroupRequest {
             group_id: group_id.clone(),
             session_timeout_ms: SESSION_MS,
@@ -236,17 +232,4 @@ fn heartbeats(client: &mut Client, count: usize) -> Result<Vec<Exchange>> {
         exchanges.push(exchange(addr, &heartbeat, 3, |response| response.error_code == 0)?);
     }
     Ok(exchanges)
-}
-
-/// Finds a group's coordinator. It retries, because the first request creates the offsets topic.
-fn coordinator(client: &mut Client, group: &str) -> Result<SocketAddr> {
-    let request = FindCoordinatorRequest { key: group.to_owned(), ..Default::default() };
-    for _ in 0..TRIES_MAX {
-        let response = client.call(&request, 2)?;
-        if response.error_code == 0 {
-            return Ok(SocketAddr::new(response.host.parse()?, u16::try_from(response.port)?));
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    bail!("group {group} has no coordinator")
 }

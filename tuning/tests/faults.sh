@@ -8,6 +8,7 @@
 set -euo pipefail
 millrace=$(realpath "${1:-target/release/millrace}")
 [ -n "${IS_APART:-}" ] || IS_APART=1 exec unshare --net --mount "$0" "$millrace"
+unset CLUSTER_ID "${!KAFKA_@}" "${!MILLRACE_@}"
 work=$(mktemp -d)
 dirty=$(sysctl vm.dirty_bytes vm.dirty_ratio | grep -v '= 0$' | tr -d ' ')
 trap 'sysctl -qw "$dirty"; umount "$work/data"; rm -rf "$work"' EXIT

@@ -274,8 +274,7 @@ fn batch_with_false_length() -> Bytes {
 /// compacted.
 #[test]
 fn a_batch_with_a_false_record_length_does_not_stop_other_compactions() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut broker = Broker::start(dir.path(), &["--shards", "1"]);
+    let mut broker = Broker::temporary(&["--shards", "1"]);
     let mut connection = broker.connect();
     connection.set_configs(Resource::AllBrokers, &[("log.cleaner.backoff.ms", Some("10"))]);
     connection.create_topic("corrupt", 1, &[("millrace.validation", "header")]);

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::{Broker, Connection, Resource, TIMEOUT, backends, wait_until, with_settings};
 
-fn start(dir: &std::path::Path, backend: &str, settings: &[&str]) -> Broker {
-    Broker::start(dir, &with_settings(&["--io-backend", backend, "--shards", "2"], settings))
+fn start(backend: &str, settings: &[&str]) -> Broker {
+    Broker::temporary(&with_settings(&["--io-backend", backend, "--shards", "2"], settings))
 }
 
 /// How long a test waits for a response that must not arrive.
@@ -26,8 +26,7 @@ fn connect_and_assert_waiting(broker: &Broker) -> Connection {
 #[test]
 fn a_connection_above_the_limit_waits_until_another_closes_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().unwrap();
-        let broker = start(dir.path(), backend, &["max.connections=3"]);
+        let broker = start(backend, &["max.connections=3"]);
         let mut served: Vec<_> = (0..3).map(|_| broker.connect()).collect();
         for connection in &mut served {
             connection.metadata().unwrap();
@@ -48,9 +47,8 @@ fn a_connection_above_the_limit_waits_until_another_closes_on_each_driver() {
 #[test]
 fn connections_per_address_are_limited_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().unwrap();
         let settings = ["max.connections.per.ip=1", "max.connections.per.ip.overrides=localhost:2"];
-        let broker = start(dir.path(), backend, &settings);
+        let broker = start(backend, &settings);
         let mut first = broker.connect();
         let mut second = broker.connect();
         first.metadata().unwrap();
@@ -67,9 +65,8 @@ fn connections_per_address_are_limited_on_each_driver() {
 #[test]
 fn the_connection_rate_is_limited_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().unwrap();
         let settings = ["max.connection.creation.rate=2", "quota.window.num=2"];
-        let broker = start(dir.path(), backend, &settings);
+        let broker = start(backend, &settings);
 
         let started = Instant::now();
         for _ in 0..6 {
@@ -84,9 +81,8 @@ fn the_connection_rate_is_limited_on_each_driver() {
 
 #[test]
 fn a_listener_can_have_its_own_limit() {
-    let dir = tempfile::tempdir().unwrap();
     let setting = "listener.name.plaintext.max.connections=1";
-    let broker = start(dir.path(), backends()[0], &[setting]);
+    let broker = start(backends()[0], &[setting]);
     let mut first = broker.connect();
     first.metadata().unwrap();
     connect_and_assert_waiting(&broker);
@@ -99,8 +95,7 @@ fn a_listener_can_have_its_own_limit() {
 /// Apache Kafka 4.3.1 accepts each of these values and then admits no client.
 #[test]
 fn limits_that_would_lock_out_all_clients_are_rejected() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), backends()[0], &[]);
+    let broker = start(backends()[0], &[]);
     let mut connection = broker.connect();
 
     for changes in [

@@ -42,8 +42,7 @@ fn millis(ms: i32) -> Duration {
 
 #[test]
 fn a_producer_over_its_quota_gets_a_response_and_is_then_muted() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "1"]);
+    let broker = Broker::temporary(&["--shards", "1"]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
     assert_eq!(produce(&mut connection, "t", WINDOW_BYTES + 10_000), 0, "without a quota");
@@ -71,8 +70,7 @@ fn a_producer_over_its_quota_gets_a_response_and_is_then_muted() {
 
 #[test]
 fn a_consumer_over_its_quota_gets_no_records_until_it_has_waited() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "1"]);
+    let broker = Broker::temporary(&["--shards", "1"]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
     // These 110,000 bytes slightly exceed what one window allows.
@@ -111,8 +109,7 @@ fn a_consumer_over_its_quota_gets_no_records_until_it_has_waited() {
 
 #[test]
 fn connections_on_two_shards_share_a_quota() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     // The shard with fewer connections takes the next one.
     let mut one = broker.connect();
     one.create_topic("t", 1, &[]);
@@ -132,8 +129,7 @@ fn connections_on_two_shards_share_a_quota() {
 
 #[test]
 fn the_request_quota_throttles_for_at_most_one_sample() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "1"]);
+    let broker = Broker::temporary(&["--shards", "1"]);
     let mut connection = broker.connect();
     connection.set_quota("user", Some("ANONYMOUS"), "request_percentage", 0.001);
 
@@ -152,8 +148,7 @@ fn the_request_quota_throttles_for_at_most_one_sample() {
 
 #[test]
 fn the_connection_rate_of_an_address_is_limited() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let mut connection = broker.connect();
     connection.set_quota("ip", None, "connection_creation_rate", 1.0);
 
@@ -170,8 +165,7 @@ fn the_connection_rate_of_an_address_is_limited() {
 #[test]
 fn the_partition_creation_rate_of_a_client_is_limited() {
     const THROTTLING_QUOTA_EXCEEDED: i16 = 89;
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let mut connection = broker.connect();
     connection.set_quota("user", None, "controller_mutation_rate", 1.0);
 
@@ -226,8 +220,7 @@ fn samples(text: &str, name: &str) -> Vec<(String, f64)> {
 
 #[test]
 fn metrics_show_the_throttled_clients_and_their_throttle_time() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let admin = broker.admin();
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);

@@ -8,7 +8,6 @@ use millrace_net::messages::alter_client_quotas::{
 };
 use millrace_net::messages::create_acls::{AclCreation, CreateAclsRequest};
 use millrace_net::messages::fetch::{FetchRequest, FetchResponse, ForgottenTopic, PartitionData};
-use tempfile::TempDir;
 
 use crate::support::{
     Broker, Cluster, Connection, NodeConfig, PLACED as TOPIC, batch, fetch_request, wait_until,
@@ -88,12 +87,6 @@ impl Session {
     }
 }
 
-fn start(arguments: &[&str]) -> (TempDir, Broker) {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), arguments);
-    (dir, broker)
-}
-
 fn create(broker: &Broker, partitions: i32) -> Connection {
     let mut admin = broker.connect();
     admin.create_topic(TOPIC, partitions, &[]);
@@ -126,7 +119,7 @@ fn await_waiters(broker: &Broker, count: u64) {
 #[test]
 fn a_fetch_reads_only_the_partitions_that_changed() {
     for shards in ["1", "3"] {
-        let (_dir, broker) = start(&["--shards", shards]);
+        let broker = Broker::temporary(&["--shards", shards]);
         let mut admin = create(&broker, 200);
         let mut session = Session::open(&broker, 200);
 
@@ -156,7 +149,7 @@ fn a_fetch_reads_only_the_partitions_that_changed() {
 /// The first part covers platformatic/kafka#321, where a client does not advance its offset.
 #[test]
 fn records_are_sent_again_until_the_client_advances_or_forgets_the_partition() {
-    let (_dir, broker) = start(&["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let mut admin = create(&broker, 3);
     let mut session = Session::open(&broker, 3);
 
@@ -180,7 +173,7 @@ fn records_are_sent_again_until_the_client_advances_or_forgets_the_partition() {
 
 #[test]
 fn partitions_take_turns_when_a_response_holds_only_one() {
-    let (_dir, broker) = start(&["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let mut admin = create(&broker, 5);
     let mut session = Session::open(&broker, 5);
     for partition in [4, 1, 2] {
@@ -194,7 +187,7 @@ fn partitions_take_turns_when_a_response_holds_only_one() {
 
 #[test]
 fn an_idle_session_sees_deleted_records_and_a_recreated_topic() {
-    let (_dir, broker) = start(&["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let mut admin = create(&broker, 2);
     let mut session = Session::open(&broker, 2);
     produce(&mut admin, 0);
@@ -218,7 +211,7 @@ fn an_idle_session_sees_deleted_records_and_a_recreated_topic() {
 
 #[test]
 fn an_idle_session_loses_access_when_an_acl_denies_it() {
-    let (_dir, broker) = start(&[
+    let broker = Broker::temporary(&[
         "--set=authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "--set=allow.everyone.if.no.acl.found=true",
     ]);
@@ -242,7 +235,7 @@ fn an_idle_session_loses_access_when_an_acl_denies_it() {
 /// This covers the scenario of KAFKA-6946.
 #[test]
 fn a_throttled_fetch_keeps_its_session_and_its_records() {
-    let (_dir, broker) = start(&["--shards", "1"]);
+    let broker = Broker::temporary(&["--shards", "1"]);
     let mut admin = create(&broker, 2);
     let mut session = Session::open(&broker, 2);
     produce(&mut admin, 1);
@@ -266,7 +259,7 @@ fn a_throttled_fetch_keeps_its_session_and_its_records() {
 
 #[test]
 fn a_session_continues_on_another_connection_and_leaves_no_waiter_when_it_is_closed() {
-    let (_dir, broker) = start(&["--shards", "1"]);
+    let broker = Broker::temporary(&["--shards", "1"]);
     let mut admin = create(&broker, 4);
     let mut session = Session::open(&broker, 4);
     let reconnect = |session: &mut Session| {

@@ -28,8 +28,7 @@ fn record_bytes(response: &FetchResponse) -> usize {
 
 #[test]
 fn a_lagging_consumer_never_waits() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let mut connection = broker.connect();
     // Each segment has room for ten of the batches.
     connection.create_topic("t", 4, &[("segment.bytes", "1048576")]);
@@ -63,8 +62,7 @@ fn a_lagging_consumer_never_waits() {
 
 #[test]
 fn a_caught_up_consumer_gets_a_response_once_min_bytes_are_available() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let mut writer = broker.connect();
     writer.create_topic("t", 2, &[]);
     produce(&mut writer, 0, 3);

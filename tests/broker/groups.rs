@@ -307,8 +307,7 @@ fn classic_group(broker: &Broker, group: &str, members: u64) -> Vec<Connection> 
 fn a_large_classic_group_and_many_groups_become_stable() {
     let members = env_or("MILLRACE_MEMBERS", 60);
     let groups = env_or("MILLRACE_GROUPS", 20);
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[BACKLOG, &["--set", DELAY]].concat());
+    let broker = Broker::temporary(&[BACKLOG, &["--set", DELAY]].concat());
     let mut connection = broker.connect();
     connection.create_topic("t", 4, &[]);
     // This commit creates the offsets topic before the measurement.
@@ -376,8 +375,7 @@ impl Member {
 fn a_large_group_of_the_consumer_protocol_gets_a_balanced_assignment() {
     let count = env_or("MILLRACE_MEMBERS", 40);
     let partitions = i32::try_from(count * 2).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[BACKLOG, &["--set", INTERVAL]].concat());
+    let broker = Broker::temporary(&[BACKLOG, &["--set", INTERVAL]].concat());
     let mut connection = broker.connect();
     connection.create_topic("t", partitions, &[]);
     // This commit creates the offsets topic before the measurement.
@@ -432,8 +430,7 @@ fn a_large_group_of_the_consumer_protocol_gets_a_balanced_assignment() {
 
 #[test]
 fn groups_have_a_coordinator_even_if_the_configured_segments_are_too_small() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--set", "offsets.topic.segment.bytes=2048"]);
+    let broker = Broker::temporary(&["--set", "offsets.topic.segment.bytes=2048"]);
     let mut connection = broker.connect();
 
     let request = requests::find_coordinator(requests::GROUP_KEY, "g");

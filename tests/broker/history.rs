@@ -98,8 +98,7 @@ fn the_log_tells_why_records_disappeared() {
 
 #[test]
 fn the_deletion_of_many_replicas_is_summarized() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut broker = Broker::start(dir.path(), &[]);
+    let mut broker = Broker::temporary(&[]);
     // One of two windows exceeds the limit, however the lines are divided between them.
     broker.connect().create_topic("wide", 210, &[]);
     broker.connect().delete_topic("wide");
@@ -176,8 +175,7 @@ fn a_healthy_start_logs_no_warning() {
 
 #[test]
 fn errors_are_counted_by_api_and_code() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     broker.connect().create_topic("t", 1, &[]);
     assert_eq!(broker.metric("millrace_request_errors_total"), 0);
 

@@ -211,8 +211,7 @@ impl Bystander {
 }
 
 fn send_malformed_requests(backend: &str) {
-    let dir = tempfile::tempdir().unwrap();
-    let mut broker = Broker::start(dir.path(), &["--io-backend", backend]);
+    let mut broker = Broker::temporary(&["--io-backend", backend]);
     let address = broker.address;
     let mut connection = Connection::open(address).unwrap();
     connection.create_topic("quiet", 1, &[]);
@@ -297,8 +296,7 @@ fn the_declared_snappy_length_is_checked_before_allocation_on_each_driver() {
     ];
 
     for backend in backends() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut broker = Broker::start(dir.path(), &["--io-backend", backend]);
+        let mut broker = Broker::temporary(&["--io-backend", backend]);
         let mut connection = broker.connect();
         // Recompression must decompress first.
         connection.create_topic("gzip", 1, &[("compression.type", "gzip")]);
@@ -319,8 +317,7 @@ fn the_declared_snappy_length_is_checked_before_allocation_on_each_driver() {
 
 #[test]
 fn a_large_request_is_refused_before_it_is_decoded_unless_it_is_produce() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut stream = TcpStream::connect(broker.address).unwrap();
     stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
 

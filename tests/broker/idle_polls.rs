@@ -21,8 +21,7 @@ const WARM_BYTES_MAX: u64 = 24 << 20;
 fn idle_long_polls_cost_little_memory_and_no_cpu() {
     let polls = env_or("MILLRACE_POLLS", 300);
     let window = Duration::from_secs(env_or("MILLRACE_POLL_SECONDS", 2));
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut producer = broker.connect();
     producer.create_topic("many", PARTITIONS, &[]);
     wait_until("all partitions are open", || {

@@ -49,8 +49,7 @@ fn describe(
 
 #[test]
 fn replacing_the_clusters_defaults_keeps_millraces_own() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = broker.connect();
     let own = [
         ("millrace.balancer.mode", Some("off")),
@@ -73,8 +72,7 @@ fn replacing_the_clusters_defaults_keeps_millraces_own() {
 
 #[test]
 fn replacing_a_topics_settings_removes_those_of_millrace_too() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[(COMPRESSION, "zstd")]);
 
@@ -86,8 +84,7 @@ fn replacing_a_topics_settings_removes_those_of_millrace_too() {
 
 #[test]
 fn own_topic_settings_are_read_only_for_mirrormaker_and_keep_their_source() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = connect_with(&broker, JAVA_CLIENT);
     connection.create_topic("t", 1, &[(COMPRESSION, "zstd")]);
 
@@ -104,8 +101,7 @@ fn own_topic_settings_are_read_only_for_mirrormaker_and_keep_their_source() {
 
 #[test]
 fn own_topic_settings_are_writable_for_consoles_and_other_libraries() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     broker.connect().create_topic("t", 1, &[(COMPRESSION, "zstd")]);
 
     for (software, include_synonyms) in [(JAVA_CLIENT, true), ("sarama", false)] {

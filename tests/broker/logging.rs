@@ -22,8 +22,7 @@ fn level_of(connection: &mut Connection, logger: &str) -> String {
 
 #[test]
 fn broker_logger_changes_a_level_at_run_time() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--shards", "2"]);
+    let broker = Broker::temporary(&["--shards", "2"]);
     let mut connection = broker.connect();
     connection.metadata().unwrap();
     assert_eq!(level_of(&mut connection, REQUESTS), "INFO");
@@ -100,8 +99,7 @@ fn each_documented_logger_can_be_turned_off_and_returned_to_the_root_level() {
         .filter_map(|row| row.strip_prefix("| `millrace.")?.split('`').next())
         .collect();
 
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = broker.connect();
 
     for logger in names.iter().map(|name| format!("millrace.{name}")) {

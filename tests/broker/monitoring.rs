@@ -9,10 +9,10 @@ use crate::support::{
     Broker, Connection, FETCH_VERSION, Resource, admin_get, batch, fetch_request, wait_until,
 };
 
-fn start(dir: &tempfile::TempDir) -> (Broker, Connection) {
+fn start() -> (Broker, Connection) {
     // Topics are tallied at this interval.
     let quick = "log.flush.start.offset.checkpoint.interval.ms=100";
-    let broker = Broker::start(dir.path(), &["--shards", "2", "--set", quick]);
+    let broker = Broker::temporary(&["--shards", "2", "--set", quick]);
     let connection = broker.connect();
     (broker, connection)
 }
@@ -41,8 +41,7 @@ fn json(broker: &Broker, path: &str) -> Value {
 
 #[test]
 fn a_topic_counts_exactly_the_bytes_that_were_appended_and_sent() {
-    let dir = tempfile::tempdir().unwrap();
-    let (broker, mut connection) = start(&dir);
+    let (broker, mut connection) = start();
     connection.create_topic("t", 4, &[]);
 
     let sizes = [0, 1, 2, 3].map(|partition| produce(&mut connection, "t", partition, 1000));
@@ -69,8 +68,7 @@ fn a_topic_counts_exactly_the_bytes_that_were_appended_and_sent() {
 
 #[test]
 fn the_series_limit_keeps_the_largest_topics_and_does_not_apply_to_the_page() {
-    let dir = tempfile::tempdir().unwrap();
-    let (broker, mut connection) = start(&dir);
+    let (broker, mut connection) = start();
     let mut size = 0;
     for (topic, bytes) in [("a", 10), ("b", 3000), ("c", 200)] {
         connection.create_topic(topic, 1, &[]);
@@ -109,8 +107,7 @@ fn the_series_limit_keeps_the_largest_topics_and_does_not_apply_to_the_page() {
 
 #[test]
 fn a_request_behind_a_long_poll_has_no_queue_time() {
-    let dir = tempfile::tempdir().unwrap();
-    let (broker, mut connection) = start(&dir);
+    let (broker, mut connection) = start();
     connection.create_topic("t", 1, &[]);
 
     connection.send(&fetch_request("t", &[0], 0, 4_000), FETCH_VERSION).unwrap();

@@ -31,8 +31,7 @@ fn describe_configs(resource: Resource<'_>, count: usize) -> DescribeConfigsRequ
 
 #[test]
 fn an_error_that_quotes_the_longest_string_is_returned() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let config = CreatableTopicConfig { name: "retention.ms".to_owned(), value: Some(longest()) };
     let topics = vec![
         CreatableTopic { name: longest(), ..Default::default() },
@@ -55,8 +54,7 @@ fn an_error_that_quotes_the_longest_string_is_returned() {
 
 #[test]
 fn a_member_with_the_longest_client_id_joins_and_is_described_to_others() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut member = Connection::open_as(broker.address, longest().leak()).unwrap();
     let protocol = JoinGroupRequestProtocol { name: "range".to_owned(), ..Default::default() };
     let join = JoinGroupRequest {
@@ -77,8 +75,7 @@ fn a_member_with_the_longest_client_id_joins_and_is_described_to_others() {
 
 #[test]
 fn a_request_that_would_multiply_its_size_loses_only_its_connection() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
 
     let topic = TopicPartitions { topic: longest(), partitions: (0..1_000).collect() };
     let elect = ElectLeadersRequest { topic_partitions: Some(vec![topic]), ..Default::default() };

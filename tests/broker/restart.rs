@@ -159,9 +159,7 @@ fn a_thousand_partitions_are_served_from_the_first_request_after_a_start() {
 #[test]
 fn new_producers_are_refused_at_the_limit_until_the_periodic_check_expires_others() {
     const THROTTLING_QUOTA_EXCEEDED: i16 = 89;
-    let dir = tempfile::tempdir().unwrap();
-    let broker =
-        Broker::start(dir.path(), &["--set", "producer.id.expiration.check.interval.ms=20"]);
+    let broker = Broker::temporary(&["--set", "producer.id.expiration.check.interval.ms=20"]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
     connection.set_configs(Resource::AllBrokers, &[("millrace.producer.ids.max", Some("1"))]);

@@ -80,9 +80,8 @@ fn an_unreadable_log_dir_ends_the_process_on_each_driver() {
 fn a_wildcard_listener_serves_both_families_and_advertises_ipv4_to_ipv4_on_each_driver() {
     let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
     for backend in backends() {
-        let dir = tempfile::tempdir().unwrap();
         let listeners = "listeners=PLAINTEXT://:0";
-        let broker = Broker::start(dir.path(), &["--io-backend", backend, "--set", listeners]);
+        let broker = Broker::temporary(&["--io-backend", backend, "--set", listeners]);
 
         let port = broker.address.port();
         for host in ["127.0.0.1", "::1"] {
@@ -146,8 +145,7 @@ fn the_flag_the_log_and_the_metric_report_the_same_version_and_commit() {
     let rest = printed.strip_prefix(&format!("millrace {number} (")).expect(&printed);
     let commit = rest.strip_suffix(")\n").expect(&printed);
 
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--io-backend", "epoll"]);
+    let broker = Broker::temporary(&["--io-backend", "epoll"]);
     broker.wait_for_log(&format!("starting Millrace {number} ({commit})"));
 
     let labels = format!(r#"version="{number}",io_backend="epoll",commit="{commit}""#);

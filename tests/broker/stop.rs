@@ -11,8 +11,7 @@ const STOP_MAX: Duration = Duration::from_secs(5);
 #[test]
 fn a_stop_without_clients_does_not_wait_for_a_timer_on_each_driver() {
     for backend in backends() {
-        let dir = tempfile::tempdir().unwrap();
-        let broker = Broker::start(dir.path(), &["--io-backend", backend, "--shards", "1"]);
+        let broker = Broker::temporary(&["--io-backend", backend, "--shards", "1"]);
         let mut connection = broker.connect();
         connection.create_topic("stop", 1, &[]);
         drop(connection);

@@ -289,8 +289,7 @@ fn the_first_producer_after_startup_is_initialized_by_its_first_request() {
 /// Once verification is disabled, clients of the old protocol can write before they add the partition.
 #[test]
 fn a_write_to_an_unregistered_partition_is_rejected_unless_verification_is_off() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
 
@@ -306,8 +305,7 @@ fn a_write_to_an_unregistered_partition_is_rejected_unless_verification_is_off()
 
 #[test]
 fn a_later_batch_is_not_accepted_in_place_of_a_rejected_first_one() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
 
@@ -328,8 +326,7 @@ fn a_later_batch_is_not_accepted_in_place_of_a_rejected_first_one() {
 
 #[test]
 fn records_written_with_the_new_protocol_are_committed_with_the_old() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
 
@@ -366,8 +363,7 @@ fn aborted_records_stay_hidden_when_a_start_finishes_a_compaction() {
 /// After a restore, Flink repeats its last commit: https://github.com/apache/flink/pull/5030.
 #[test]
 fn an_acknowledged_commit_can_be_repeated() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = broker.connect();
     connection.create_topic("t", 1, &[]);
 

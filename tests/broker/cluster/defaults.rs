@@ -118,8 +118,7 @@ fn retention_follows_the_files_only_when_they_agree() {
 
 #[test]
 fn a_timestamp_from_the_future_is_rejected_only_by_an_explicit_limit() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &[]);
+    let broker = Broker::temporary(&[]);
     let mut connection = broker.connect();
     connection.create_topic("default", 1, &[]);
     connection.create_topic("limited", 1, &[("message.timestamp.after.max.ms", "3600000")]);

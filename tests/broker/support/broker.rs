@@ -7,6 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
+use tempfile::TempDir;
+
 use super::ports::Reservations;
 use super::process::{file_limiter, launched_by};
 use super::{
@@ -25,6 +27,8 @@ pub(crate) struct Broker {
     /// The address of the first listener.
     pub(crate) address: SocketAddr,
     log: Arc<Mutex<Vec<String>>>,
+    /// The data of a temporary broker. It follows `process`, so it is removed after the exit.
+    directory: Option<TempDir>,
 }
 
 impl Deref for Broker {
@@ -45,6 +49,14 @@ impl Broker {
     /// Starts a broker on `dir` and waits until it listens.
     pub(crate) fn start(dir: &Path, arguments: &[&str]) -> Self {
         Self::start_on(ANY_PORT, dir, arguments)
+    }
+
+    /// Starts a broker whose data is removed with it.
+    pub(crate) fn temporary(arguments: &[&str]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut broker = Self::start(directory.path(), arguments);
+        broker.directory = Some(directory);
+        broker
     }
 
     /// Starts a broker with these listeners.
@@ -85,7 +97,7 @@ impl Broker {
 
         let log = Arc::new(Mutex::new(log));
         follow_until_exit(lines, Arc::clone(&log));
-        Some(Self { process, address, log })
+        Some(Self { process, address, log, directory: None })
     }
 
     #[track_caller]

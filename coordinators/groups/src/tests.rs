@@ -361,20 +361,28 @@ impl Bench {
 
     /// Returns the group's offset for partition 0 of `t`, or -1.
     pub(super) fn fetch(&mut self) -> i64 {
-        let topics = vec![OffsetFetchRequestTopics {
-            name: "t".to_owned(),
-            partition_indexes: vec![0],
-            ..OffsetFetchRequestTopics::default()
-        }];
-        let ticket = self.request(GroupRequest::Fetch(OffsetFetchRequestGroup {
+        self.fetch_with(GroupRequest::Fetch, Uuid::ZERO).0
+    }
+
+    /// Returns the offset and the error for partition 0 of `t`. Id 0 is a fetch by name.
+    pub(super) fn fetch_with(
+        &mut self,
+        kind: fn(OffsetFetchRequestGroup) -> GroupRequest,
+        topic_id: Uuid,
+    ) -> (i64, ErrorCode) {
+        let topic =
+            OffsetFetchRequestTopics { name: "t".to_owned(), topic_id, partition_indexes: vec![0] };
+        let ticket = self.request(kind(OffsetFetchRequestGroup {
             group_id: "g".to_owned(),
-            topics: Some(topics),
+            topics: Some(vec![topic]),
             ..OffsetFetchRequestGroup::default()
         }));
+
         let Some(GroupResponse::Fetched(response)) = self.responses.get(&ticket) else {
             panic!("fetched at once")
         };
-        response.topics[0].partitions[0].committed_offset
+        let partition = &response.topics[0].partitions[0];
+        (partition.committed_offset, code(partition.error_code))
     }
 
     pub(super) fn delete_group(&mut self) -> ErrorCode {

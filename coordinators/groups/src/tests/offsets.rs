@@ -320,20 +320,7 @@ fn topic_deletion_during_the_load_is_applied_after_it() {
 #[test]
 fn offsets_belong_to_a_topic_id() {
     let mut bench = Bench::without_delay();
-    let fetched = |bench: &mut Bench, id: u128| {
-        let topic = OffsetFetchRequestTopics {
-            name: "t".to_owned(),
-            topic_id: Uuid(id),
-            partition_indexes: vec![0],
-        };
-        let ticket = bench.request(GroupRequest::Fetch(OffsetFetchRequestGroup {
-            group_id: "g".to_owned(),
-            topics: Some(vec![topic]),
-            ..OffsetFetchRequestGroup::default()
-        }));
-        let Some(GroupResponse::Fetched(response)) = bench.responses.get(&ticket) else { panic!() };
-        response.topics[0].partitions[0].committed_offset
-    };
+    let fetched = |bench: &mut Bench, id| bench.fetch_with(GroupRequest::Fetch, Uuid(id)).0;
 
     let mut request = commit_request("", -1, 5);
     request.topics[0].topic_id = Uuid(1);

@@ -21,22 +21,7 @@ impl Bench {
 
     /// Fetches the offset and its error as a consumer does that requires stable offsets.
     fn fetch_stable(&mut self) -> (i64, ErrorCode) {
-        let topics = vec![OffsetFetchRequestTopics {
-            name: "t".to_owned(),
-            partition_indexes: vec![0],
-            ..OffsetFetchRequestTopics::default()
-        }];
-        let ticket = self.request(GroupRequest::FetchStable(OffsetFetchRequestGroup {
-            group_id: "g".to_owned(),
-            topics: Some(topics),
-            ..OffsetFetchRequestGroup::default()
-        }));
-
-        let Some(GroupResponse::Fetched(response)) = self.responses.get(&ticket) else {
-            panic!("fetched at once")
-        };
-        let partition = &response.topics[0].partitions[0];
-        (partition.committed_offset, code(partition.error_code))
+        self.fetch_with(GroupRequest::FetchStable, Uuid::ZERO)
     }
 }
 

@@ -247,13 +247,19 @@ fn unchanged_partitions_leave_a_session_and_return_without_messages() {
     assert_eq!(costs.min(), Some(0));
 }
 
+/// Starts eight shards with the topic, and connects a producer and a consumer.
+fn start_with_clients(has_session: bool) -> (Machine, Link, Consumer) {
+    let mut machine = start(8, &[]);
+    create_topic(&mut machine, TOPIC, PARTITIONS);
+    let producer = connect(&mut machine, 1);
+    let consumer = Consumer::new(&mut machine, has_session);
+    (machine, producer, consumer)
+}
+
 #[test]
 fn partition_that_changes_outside_its_session_returns_with_the_new_records() {
     for delay_ms in [0, 100] {
-        let mut machine = start(8, &[]);
-        create_topic(&mut machine, TOPIC, PARTITIONS);
-        let mut producer = connect(&mut machine, 1);
-        let mut consumer = Consumer::new(&mut machine, true);
+        let (mut machine, mut producer, mut consumer) = start_with_clients(true);
         consumer.poll(&mut machine);
 
         for step in 0..32 {
@@ -272,10 +278,7 @@ fn partition_that_changes_outside_its_session_returns_with_the_new_records() {
 
 #[test]
 fn forgotten_partitions_are_not_served_and_their_waiters_end() {
-    let mut machine = start(8, &[]);
-    create_topic(&mut machine, TOPIC, PARTITIONS);
-    let mut producer = connect(&mut machine, 1);
-    let mut consumer = Consumer::new(&mut machine, true);
+    let (mut machine, mut producer, mut consumer) = start_with_clients(true);
     consumer.poll(&mut machine);
     consumer.poll_without_most(&mut machine);
     let waiters = |machine: &mut Machine| {
@@ -298,10 +301,7 @@ fn forgotten_partitions_are_not_served_and_their_waiters_end() {
 
 #[test]
 fn a_consumer_that_stops_fetching_causes_a_bounded_number_of_messages() {
-    let mut machine = start(8, &[]);
-    create_topic(&mut machine, TOPIC, PARTITIONS);
-    let mut producer = connect(&mut machine, 1);
-    let mut consumer = Consumer::new(&mut machine, false);
+    let (mut machine, mut producer, mut consumer) = start_with_clients(false);
     consumer.poll(&mut machine);
     consumer.poll(&mut machine);
 
@@ -315,10 +315,7 @@ fn a_consumer_that_stops_fetching_causes_a_bounded_number_of_messages() {
 
 #[test]
 fn a_fetch_does_not_take_pushed_records_that_start_after_its_offset() {
-    let mut machine = start(8, &[]);
-    create_topic(&mut machine, TOPIC, PARTITIONS);
-    let mut producer = connect(&mut machine, 1);
-    let mut consumer = Consumer::new(&mut machine, false);
+    let (mut machine, mut producer, mut consumer) = start_with_clients(false);
     consumer.poll(&mut machine);
     consumer.poll(&mut machine);
 
@@ -333,10 +330,7 @@ fn a_fetch_does_not_take_pushed_records_that_start_after_its_offset() {
 #[test]
 fn a_fetch_sees_each_acknowledged_record_although_its_wakeup_is_late() {
     for has_session in [false, true] {
-        let mut machine = start(8, &[]);
-        create_topic(&mut machine, TOPIC, PARTITIONS);
-        let mut producer = connect(&mut machine, 1);
-        let mut consumer = Consumer::new(&mut machine, has_session);
+        let (mut machine, mut producer, mut consumer) = start_with_clients(has_session);
 
         // Each partition is written four times in a row, so its cached read is at its end.
         for step in 0..32 {

@@ -197,10 +197,14 @@ pub enum ApiKey {
     StreamsGroupTopologyDescriptionUpdate = 93,
     /// Key 94.
     UnregisterController = 94,
+    /// Millrace's own API. Its key is 10000, far beyond Kafka's, and the discriminant is only its index.
+    NodeStatus = 95,
 }
 
+const NODE_STATUS_CODE: i16 = 10_000;
+
 impl ApiKey {
-    /// All keys in order, so that each key's number is its index.
+    /// Kafka's keys in order, so that each key's number is its index.
     pub const ALL: [Self; 95] = [
         Self::Produce,
         Self::Fetch,
@@ -302,24 +306,32 @@ impl ApiKey {
     /// The key with this number, if it was ever assigned.
     #[inline]
     pub fn from_code(code: i16) -> Option<Self> {
-        Self::ALL.get(usize::try_from(code).ok()?).copied()
+        match Self::ALL.get(usize::from(code.cast_unsigned())) {
+            Some(key) => Some(*key),
+            None => (code == NODE_STATUS_CODE).then_some(Self::NodeStatus),
+        }
     }
 
     /// The number on the wire.
     pub const fn code(self) -> i16 {
-        self as i16
+        if matches!(self, Self::NodeStatus) { NODE_STATUS_CODE } else { self as i16 }
+    }
+
+    /// The position in a table that has an entry for each API.
+    pub const fn index(self) -> usize {
+        self as usize
     }
 
     /// Kafka's name.
     pub const fn name(self) -> &'static str {
-        let (name, _) = TABLE[self as usize];
+        let (name, _) = TABLE[self.index()];
         name
     }
 
     /// True when `version` of this API uses compact lengths and tagged fields.
     #[inline]
     pub const fn is_flexible(self, version: i16) -> bool {
-        version >= TABLE[self as usize].1
+        version >= TABLE[self.index()].1
     }
 }
 
@@ -327,7 +339,7 @@ impl ApiKey {
 const NEVER: i16 = i16::MAX;
 
 /// Each API's name and first flexible version, indexed by key.
-const TABLE: [(&str, i16); 95] = [
+const TABLE: [(&str, i16); 96] = [
     ("Produce", 9),
     ("Fetch", 12),
     ("ListOffsets", 6),
@@ -423,6 +435,7 @@ const TABLE: [(&str, i16); 95] = [
     ("DeleteShareGroupOffsets", 0),
     ("StreamsGroupTopologyDescriptionUpdate", 0),
     ("UnregisterController", 0),
+    ("NodeStatus", 0),
 ];
 
 #[cfg(test)]
@@ -437,5 +450,6 @@ mod tests {
         }
         assert_eq!(ApiKey::from_code(-1), None);
         assert_eq!(ApiKey::from_code(95), None);
+        assert_eq!(ApiKey::from_code(10_000).map(ApiKey::code), Some(10_000));
     }
 }

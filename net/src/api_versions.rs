@@ -158,6 +158,7 @@ pub const TABLE: &[Advertised] = &[
     row(ApiKey::AlterShareGroupOffsets, 0, 0, Listeners::Broker),
     row(ApiKey::DeleteShareGroupOffsets, 0, 0, Listeners::Broker),
     row(ApiKey::UnregisterController, 0, 0, Listeners::All),
+    row(ApiKey::NodeStatus, 0, 0, Listeners::All),
 ];
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! How a node describes itself, and how a cluster is judged.
 //!
-//! - [`report`] has the types of a node's report, and [`protocol`] the request for one.
+//! - [`report`] has the types of a node's report, and [`protocol`] its kinds.
 //! - `doctor` observes a cluster as a client, and the admin port as a node. Both describe what they
 //!   have seen as a [`cluster::Cluster`].
 //! - [`diagnosis::diagnose`] applies the [`rules`] to that view. It returns the problems, each with

@@ -1,3 +1,3 @@
-//! The report and its request, which `build.rs` generates from `schema/`.
+//! The report, which `build.rs` generates from `schema/`.
 
 include!(concat!(env!("OUT_DIR"), "/codecs.rs"));

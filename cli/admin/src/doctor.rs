@@ -10,11 +10,12 @@ mod report;
 pub(crate) mod snapshot;
 mod view;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::CliError;
+use millrace_cli_base::outage::{every, retry_while};
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::{examples, now_ms};
 use millrace_text::units;
@@ -50,29 +51,32 @@ pub struct Doctor {
 impl Doctor {
     pub(super) fn run(self) -> Result<(), CliError> {
         let probe = Probe::new(&self.probe, &self.common, &self.common.properties()?)?;
-        let started = Instant::now();
         let mut progress = Progress::new();
         progress.show("checking the cluster");
 
-        loop {
+        let attempt = || {
             let snapshot = Snapshot::take(&probe);
-            let report = check(&probe, &snapshot);
-            let failed = report.failed(self.strict).join(", ");
-            if failed.is_empty() || started.elapsed().as_secs() >= self.wait {
-                drop(progress);
-                // A closed pipe must not turn the status into success.
-                let printed = report.print(self.common.output());
-                return match snapshot.cluster {
-                    None => Err(CliError::unreachable("the cluster could not be checked")),
-                    Some(_) if failed.is_empty() => printed,
-                    Some(_) => {
-                        Err(CliError::unhealthy(format!("the cluster has problems: {failed}")))
-                    }
-                };
+            Ok((check(&probe, &snapshot), snapshot.cluster.is_some()))
+        };
+        let pauses = every(RETRY_PAUSE, Duration::from_secs(self.wait));
+        let (report, is_checked) = retry_while(pauses, attempt, |result| {
+            let failed = result.as_ref().map_or_default(|(report, _)| report.failed(self.strict));
+            if self.wait > 0 && !failed.is_empty() {
+                progress.show(&format!("waiting for these problems to end: {}", failed.join(", ")));
             }
+            !failed.is_empty()
+        })?;
+        drop(progress);
 
-            progress.show(&format!("waiting for these problems to end: {failed}"));
-            std::thread::sleep(RETRY_PAUSE);
+        // A closed pipe must not turn the status into success.
+        let printed = report.print(self.common.output());
+        let failed = report.failed(self.strict).join(", ");
+        if !is_checked {
+            Err(CliError::unreachable("the cluster could not be checked"))
+        } else if failed.is_empty() {
+            printed
+        } else {
+            Err(CliError::unhealthy(format!("the cluster has problems: {failed}")))
         }
     }
 }

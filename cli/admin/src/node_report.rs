@@ -7,8 +7,9 @@ use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::output;
 use millrace_client::Client;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
-use millrace_status::previous;
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_net::messages::node_status::NodeStatusRequest;
+use millrace_status::previous::{self, PreviousRequest};
+use millrace_status::protocol::{ReportKind, StatusResponse};
 use millrace_status::report::NodeReport;
 
 /// Returns a report, or `None` if the broker does not know its kind.
@@ -16,15 +17,21 @@ pub(crate) fn request(
     broker: &mut Client,
     kind: ReportKind,
 ) -> Result<Option<NodeReport>, CliError> {
-    send(broker, &StatusRequest::new(kind))
+    send(broker, &kind.request())
 }
 
 /// Like [`request`], for a request that has arguments.
 pub(crate) fn send(
     broker: &mut Client,
-    request: &StatusRequest,
+    request: &NodeStatusRequest,
 ) -> Result<Option<NodeReport>, CliError> {
-    let response = broker.call(&request.within(greeting()))?;
+    let response = if broker.versions().has::<NodeStatusRequest>() {
+        StatusResponse::from(broker.call(request)?)
+    } else {
+        let Some(previous) = PreviousRequest::new(request, greeting()) else { return Ok(None) };
+        broker.call(&previous)?
+    };
+
     check(broker.address(), response.error_code, None)?;
     Ok(response.report)
 }

@@ -33,6 +33,11 @@ pub struct Versions {
 }
 
 impl Versions {
+    /// Whether the broker has listed the API of `R`.
+    pub fn has<R: Request>(&self) -> bool {
+        self.ranges.contains_key(&R::KEY.code())
+    }
+
     /// Returns the newest version of `R`, up to `limit`, that both sides support.
     pub fn of<R: Request>(&self, limit: i16) -> Result<i16, Error> {
         let address = &self.address;
@@ -231,6 +236,7 @@ fn negotiate(connection: &mut Connection) -> Result<Versions, Error> {
     let request = ApiVersionsRequest {
         client_software_name: connection.client_id.to_owned(),
         client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
+        lists_node_status: true,
         ..ApiVersionsRequest::default()
     };
     let sent = connection.send(&request, 3)?;

@@ -72,7 +72,8 @@ fn every_version_of_every_api_has_a_golden_body() {
     let covered: BTreeSet<(ApiKey, bool, i16)> =
         golden().iter().map(|case| (case.entry.key, case.is_request, case.version)).collect();
 
-    for entry in CATALOGUE {
+    // Kafka has no bytes for Millrace's own API.
+    for entry in CATALOGUE.iter().filter(|entry| entry.key != ApiKey::NodeStatus) {
         for version in entry.version_min..=entry.version_max {
             for is_request in [true, false] {
                 assert!(covered.contains(&(entry.key, is_request, version)), "{entry:?} {version}");

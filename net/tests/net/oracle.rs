@@ -204,7 +204,8 @@ macro_rules! pairs {
                     &schemas, stringify!($module), stringify!($response));
                 compared += 1;
             )*
-            assert_eq!(compared + GOLDEN_ONLY_APIS, messages::CATALOGUE.len(), "an API is not compared");
+            let of_kafka = messages::CATALOGUE.iter().filter(|entry| entry.key != millrace_net::ApiKey::NodeStatus);
+            assert_eq!(compared + GOLDEN_ONLY_APIS, of_kafka.count(), "an API is not compared");
         }
     };
 }

@@ -72,8 +72,8 @@ fn assert_access(connect: &dyn Fn() -> Connection, is_node: bool) {
                 && !name.contains(' ')
                 && *name != format!("{:?}", ApiKey::ControllerRegistration)
         }
-        // The telemetry APIs are advertised only while a subscription exists.
-        other => other != "admin" && !name.contains("Telemetry"),
+        // The telemetry APIs are advertised only while a subscription exists, and NodeStatus on request.
+        other => other != "admin" && !name.contains("Telemetry") && *name != "NodeStatus",
     });
     assert_eq!(offered, expected.map(|row| row.request.to_owned()).collect());
 

@@ -9,7 +9,7 @@ use millrace_net::messages::describe_configs::DescribeConfigsRequest;
 use millrace_net::messages::envelope::EnvelopeRequest;
 use millrace_net::messages::fetch_snapshot::FetchSnapshotRequest;
 use millrace_requests as requests;
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::protocol::ReportKind;
 use tempfile::TempDir;
 
 use super::access::{AUTHORIZER, LOGIN, responds};
@@ -81,8 +81,7 @@ fn an_anonymous_peer_can_neither_administer_nor_read_a_single_node() {
             ..Default::default()
         };
         for kind in ReportKind::ALL {
-            let report = StatusRequest::new(kind).within(greeting());
-            assert_eq!(connect().request(&report, 3).unwrap().error_code, CLUSTER_DENIED);
+            assert_eq!(connect().request(&kind.request(), 0).unwrap().error_code, CLUSTER_DENIED);
         }
 
         let caller = Caller {

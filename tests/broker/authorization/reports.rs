@@ -1,32 +1,35 @@
 //! A node's report names all topics and groups, so only other nodes may request all of it.
 
 use millrace_authorizer::{CLUSTER_NAME, Operation, ResourceKind};
+use millrace_net::ApiKey;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::previous::PreviousRequest;
+use millrace_status::protocol::{ReportKind, StatusResponse};
 use millrace_status::report::NodeReport;
 
 use super::{CLUSTER_DENIED, allow, open, start};
 use crate::support::Connection;
 
-fn request(connection: &mut Connection, kind: ReportKind) -> (i16, NodeReport) {
-    let greeting = ApiVersionsRequest {
+fn greeting() -> ApiVersionsRequest {
+    ApiVersionsRequest {
         client_software_name: "test".to_owned(),
         client_software_version: "1".to_owned(),
         ..Default::default()
-    };
-    let response = connection.request(&StatusRequest::new(kind).within(greeting), 3).unwrap();
+    }
+}
+
+fn request(connection: &mut Connection, kind: ReportKind) -> (i16, NodeReport) {
+    let response = StatusResponse::from(connection.request(&kind.request(), 0).unwrap());
     (response.error_code, response.report.unwrap_or_default())
 }
 
 #[test]
-fn the_failover_checks_need_a_login_and_describe_configs() {
+fn the_failover_checks_need_describe_configs() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
     let mut user = open(broker.address, "some");
 
-    for connection in [&mut broker.connect(), &mut user] {
-        assert_eq!(request(connection, ReportKind::Failover).0, CLUSTER_DENIED);
-    }
+    assert_eq!(request(&mut user, ReportKind::Failover).0, CLUSTER_DENIED);
 
     let mut admin = open(broker.address, "admin");
     allow(&mut admin, Operation::DescribeConfigs, ResourceKind::Cluster, CLUSTER_NAME);
@@ -37,35 +40,50 @@ fn the_failover_checks_need_a_login_and_describe_configs() {
 #[test]
 fn the_requests_of_the_previous_version_need_the_same_permissions() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = start(dir.path(), &["super.users=User:admin"]);
+    let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
 
-    for (software, previous_figures) in [("millrace", true), ("millrace-failover-check", false)] {
-        let request = ApiVersionsRequest {
-            client_software_name: software.to_owned(),
-            client_software_version: "1".to_owned(),
-            previous_figures,
-            ..Default::default()
-        };
-        let response = |user| open(broker.address, user).request(&request, 3).unwrap();
-        assert_eq!(response("some").error_code, CLUSTER_DENIED, "{software}");
+    for kind in [ReportKind::Health, ReportKind::Figures, ReportKind::Failover] {
+        let request = PreviousRequest::new(&kind.request(), greeting()).unwrap();
+        for mut connection in [broker.connect(), open(broker.address, "some")] {
+            assert_eq!(
+                connection.request(&request, 3).unwrap().error_code,
+                CLUSTER_DENIED,
+                "{kind:?}"
+            );
+        }
+        assert!(
+            open(broker.address, "admin").request(&request, 3).unwrap().report.is_some(),
+            "{kind:?}"
+        );
+    }
+}
 
-        // A report takes the place of the list of APIs.
-        let granted = response("admin");
-        assert!(granted.error_code == 0 && granted.api_keys.is_empty(), "{software}");
+#[test]
+fn node_status_is_listed_only_for_a_client_that_knows_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), &[]);
+
+    for lists_node_status in [false, true] {
+        let request = ApiVersionsRequest { lists_node_status, ..greeting() };
+        let apis = broker.connect().request(&request, 3).unwrap().api_keys;
+        assert_eq!(
+            apis.iter().any(|api| api.api_key == ApiKey::NodeStatus.code()),
+            lists_node_status
+        );
     }
 }
 
 #[test]
 fn a_report_needs_a_login_and_the_permission_for_its_kind() {
     let dir = tempfile::tempdir().unwrap();
-    // Even as a super user, a client that has not logged in must be denied.
+    // Even as a super user, a client that has not logged in loses its connection.
     let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
     let mut admin = open(broker.address, "admin");
     let mut user = open(broker.address, "some");
 
     let denied = (CLUSTER_DENIED, NodeReport::default());
     for kind in ReportKind::ALL {
-        assert_eq!(request(&mut broker.connect(), kind), denied);
+        assert!(broker.connect().request(&kind.request(), 0).is_err(), "{kind:?}");
         assert_eq!(request(&mut user, kind), denied);
     }
 
@@ -88,16 +106,14 @@ fn a_report_needs_a_login_and_the_permission_for_its_kind() {
 }
 
 #[test]
-fn the_reports_of_users_and_of_common_settings_need_a_login_and_their_permissions() {
+fn the_reports_of_users_and_of_common_settings_need_their_permissions() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path(), &["super.users=User:admin;User:ANONYMOUS"]);
     let mut admin = open(broker.address, "admin");
     let mut user = open(broker.address, "some");
 
     for kind in [ReportKind::Logins, ReportKind::Peer] {
-        for connection in [&mut broker.connect(), &mut user] {
-            assert_eq!(request(connection, kind).0, CLUSTER_DENIED, "{kind:?}");
-        }
+        assert_eq!(request(&mut user, kind).0, CLUSTER_DENIED, "{kind:?}");
     }
 
     allow(&mut admin, Operation::Describe, ResourceKind::Cluster, CLUSTER_NAME);

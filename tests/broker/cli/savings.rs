@@ -1,8 +1,8 @@
 //! What segment compression saves: its prediction, and the sizes that commands and the page show.
 
 use millrace_engine::{ProducerId, ProducerStamp};
-use millrace_net::messages::api_versions::ApiVersionsRequest;
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_net::messages::node_status::NodeStatusRequest;
+use millrace_status::protocol::{ReportKind, StatusResponse};
 use serde_json::Value;
 
 use super::analysis::{change, line, start};
@@ -121,15 +121,9 @@ fn a_report_of_storage_has_only_the_requested_topics() {
 
     let reported = |names: &[&str]| -> Vec<String> {
         let topics = names.iter().map(|name| (*name).to_owned()).collect();
-        let request = StatusRequest { topics, ..StatusRequest::new(ReportKind::Storage) };
-        let greeting = ApiVersionsRequest {
-            client_software_name: "test".to_owned(),
-            client_software_version: "1".to_owned(),
-            ..Default::default()
-        };
-
-        let report =
-            broker.connect().request(&request.within(greeting), 3).unwrap().report.unwrap();
+        let request = NodeStatusRequest { topics, ..ReportKind::Storage.request() };
+        let response = broker.connect().request(&request, 0).unwrap();
+        let report = StatusResponse::from(response).report.unwrap();
         report.storage.unwrap().topics.into_iter().map(|topic| topic.name).collect()
     };
     wait_until("both are tallied", || reported(&["b", "a"]) == ["a", "b"]);

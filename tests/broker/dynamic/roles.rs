@@ -1,14 +1,13 @@
 //! Requests whose result depends on the role of the node: two brokers and a separate controller.
 
 use millrace_net::ErrorCode;
-use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 use millrace_net::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponsePartition,
 };
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use millrace_requests as requests;
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::protocol::{ReportKind, StatusResponse};
 
 use crate::support::{Broker, Connection, Resource, fetch_request, reserve_address, wait_until};
 
@@ -25,13 +24,8 @@ fn max_connections(connection: &mut Connection, node: &str) -> Option<String> {
 
 /// Returns the findings of the node's failover checks, one per line.
 fn failover_findings(connection: &mut Connection) -> String {
-    let greeting = ApiVersionsRequest {
-        client_software_name: "test".to_owned(),
-        client_software_version: "1".to_owned(),
-        ..Default::default()
-    };
-    let request = StatusRequest::new(ReportKind::Failover).within(greeting);
-    let findings = connection.request(&request, 3).unwrap().report.unwrap_or_default().findings;
+    let response = connection.request(&ReportKind::Failover.request(), 0).unwrap();
+    let findings = StatusResponse::from(response).report.unwrap_or_default().findings;
     findings.into_iter().map(|finding| finding.summary + "\n").collect()
 }
 

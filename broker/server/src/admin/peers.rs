@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 
 use millrace_client::{Client, Connection, Error};
 use millrace_config::{View, drill};
-use millrace_net::messages::api_versions::ApiVersionsRequest;
+use millrace_net::messages::node_status::NodeStatusRequest;
 use millrace_replication::BrokerId;
 use millrace_shard::greeting;
 use millrace_shard::metrics::cluster::ClusterView;
 use millrace_shard::metrics::topics::find_replica;
 use millrace_shard::setup::Setup;
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::previous::PreviousRequest;
+use millrace_status::protocol::{ReportKind, StatusResponse};
 use millrace_status::report::{NodeReport, ReplicaReport};
 use millrace_text::host_and_port;
 use millrace_wire::Uuid;
@@ -184,14 +185,17 @@ fn call(
     client: &mut Option<Client>,
 ) -> Outcome {
     // The ids make a node refuse the request if it has taken over the address of another.
-    let greeting =
-        ApiVersionsRequest { cluster_id: Some(view.id.to_string()), node_id: id.0, ..greeting() };
-    let request = StatusRequest::new(kind).within(greeting);
+    let request = NodeStatusRequest {
+        cluster_id: Some(view.id.to_string()),
+        node_id: id.0,
+        ..kind.request()
+    };
 
-    let response = match client.as_mut().map(|client| client.call(&request)) {
+    let response = match client.as_mut().map(|client| request_status(client, &request)) {
         Some(Ok(response)) => response,
         // The node may have closed an idle connection.
-        _ => client.insert(connect(setup, view, id)?).call(&request).map_err(unreachable)?,
+        _ => request_status(client.insert(connect(setup, view, id)?), &request)
+            .map_err(unreachable)?,
     };
 
     Error::check("it refused the request", response.error_code, None)
@@ -199,6 +203,20 @@ fn call(
     match response.report {
         Some(report) => Ok(Arc::new(report)),
         None => Err(Missing::Unreported("it runs Apache Kafka or an older version".to_owned())),
+    }
+}
+
+/// Sends a request in the form that the node understands. Without such a form, there is no report.
+pub(super) fn request_status(
+    client: &mut Client,
+    request: &NodeStatusRequest,
+) -> Result<StatusResponse, Error> {
+    if client.versions().has::<NodeStatusRequest>() {
+        return client.call(request).map(StatusResponse::from);
+    }
+    match PreviousRequest::new(request, greeting()) {
+        Some(previous) => client.call(&previous),
+        None => Ok(StatusResponse::default()),
     }
 }
 

@@ -134,8 +134,9 @@ impl Handler<'_> {
 
     /// Runs a request that may be served now. A malformed one closes its connection.
     pub(crate) fn run(&mut self, request: &Request) {
+        // NodeStatus refuses such a peer itself, so that the peer can report the reason.
         if self.network.is_locked_out(self.cx, request.to.client)
-            && request.to.api != ApiKey::ApiVersions
+            && !matches!(request.to.api, ApiKey::ApiVersions | ApiKey::NodeStatus)
         {
             return self.refuse_locked_out(request);
         }

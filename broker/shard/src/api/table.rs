@@ -188,6 +188,7 @@ table! {
     AlterShareGroupOffsets => decoded(alter_share_group_offsets), Own, Local, Serving;
     DeleteShareGroupOffsets => decoded(delete_share_group_offsets), Own, Local, Serving;
     UnregisterController => decoded(unregister_controller), Cluster(Alter), Forwarded, Serving;
+    NodeStatus => decoded(node_status), Own, Local, Always;
 }
 
 #[cfg(test)]

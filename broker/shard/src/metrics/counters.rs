@@ -601,8 +601,6 @@ impl Counters {
     /// Returns the latency histogram of an API, measured from the start of processing until the
     /// response is ready. A Fetch includes its wait for records.
     pub fn api(&self, key: ApiKey) -> &ApiLatency {
-        // All keys of the protocol are within the bounds.
-        debug_assert!((key.code() as usize) < API_KEYS);
-        &self.apis[usize::try_from(key.code()).unwrap_or(0).min(API_KEYS - 1)]
+        &self.apis[key.index()]
     }
 }

@@ -38,7 +38,7 @@ impl ErrorCounts {
         let error = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         debug!(target: target::REQUESTS, api = api.name(), error = error.name(), "returning an error");
 
-        let counters = self.0[api.code() as usize]
+        let counters = self.0[api.index()]
             .get_or_init(|| ErrorCode::ALL.iter().map(|_| Counter::default()).collect());
         // The list starts with the code -1.
         counters[(error.code() + 1) as usize].add(1);
@@ -46,7 +46,7 @@ impl ErrorCounts {
 
     /// Returns the errors that an API has returned, with their counts.
     pub fn of(&self, api: ApiKey) -> impl Iterator<Item = (ErrorCode, u64)> {
-        let counts = self.0[api.code() as usize].get().into_iter().flatten().map(Counter::get);
+        let counts = self.0[api.index()].get().into_iter().flatten().map(Counter::get);
         ErrorCode::ALL.into_iter().zip(counts).filter(|(_, count)| *count > 0)
     }
 }

@@ -10,7 +10,8 @@ use millrace_client::Client;
 use millrace_net::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult,
 };
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_net::messages::node_status::NodeStatusRequest;
+use millrace_status::protocol::ReportKind;
 use millrace_status::report::NodeReport;
 use millrace_status::storage::{DiskLimit, TopicStorage};
 use millrace_wire::TopicPartition;
@@ -99,7 +100,7 @@ impl Sizes {
         }
 
         let names = topics.iter().map(|topic| topic.topic.clone()).collect();
-        let request = StatusRequest { topics: names, ..StatusRequest::new(ReportKind::Storage) };
+        let request = NodeStatusRequest { topics: names, ..ReportKind::Storage.request() };
         for id in cluster.brokers().clone().into_keys() {
             let Ok(broker) = cluster.node(id) else { continue };
             let dirs = log_dirs(broker, Some(topics.clone()));

@@ -7,12 +7,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use millrace_replication::BrokerId;
-use millrace_shard::greeting;
 use millrace_shard::metrics::cluster::ClusterView;
 use millrace_shard::setup::Setup;
 use millrace_shard::shared::failover;
 use millrace_status::Check;
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::protocol::ReportKind;
 use millrace_status::report::NodeReport;
 use millrace_status::survival::Survival;
 
@@ -78,8 +77,8 @@ fn check_node(setup: &Setup, view: &ClusterView, id: BrokerId) -> Option<NodeRep
 
     let mut client = peers::connect(setup, view, id).ok()?;
     client.set_timeout(TIMEOUT).ok()?;
-    let request = StatusRequest::new(ReportKind::Failover).within(greeting());
-    client.call(&request).ok()?.report.filter(|report| report.node_id == id.0)
+    let response = peers::request_status(&mut client, &ReportKind::Failover.request()).ok()?;
+    response.report.filter(|report| report.node_id == id.0)
 }
 
 /// The rounds that the admin port has requested.

@@ -14,12 +14,14 @@ use std::{fmt, io, thread};
 use millrace_client::{Client, Connection, Security};
 use millrace_config::{View, drill};
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller};
+use millrace_net::messages::node_status::NodeStatusRequest;
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::Image;
 use millrace_shard::greeting;
 use millrace_shard::metrics::cluster::ClusterView;
 use millrace_shard::setup::Setup;
-use millrace_status::protocol::{ReportKind, StatusRequest};
+use millrace_status::previous;
+use millrace_status::protocol::{ReportKind, StatusResponse};
 use millrace_status::report::PeerReport;
 use millrace_text::host_and_port;
 
@@ -246,8 +248,13 @@ fn request_report(
     padding_bytes: usize,
 ) -> Result<Option<PeerReport>, DialError> {
     let padding = " ".repeat(padding_bytes);
-    let request = StatusRequest { padding, ..StatusRequest::new(ReportKind::Peer) };
-    let response = client.call(&request.within(greeting()))?;
+    let response = if client.versions().has::<NodeStatusRequest>() {
+        let request = NodeStatusRequest { padding, ..ReportKind::Peer.request() };
+        StatusResponse::from(client.call(&request)?)
+    } else {
+        let error_code = client.call(&previous::padded_request(padding, greeting()))?.error_code;
+        StatusResponse { error_code, report: None }
+    };
 
     if response.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
         return Err(DialError::NotANode);

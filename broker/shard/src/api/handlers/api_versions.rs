@@ -12,7 +12,7 @@ use millrace_net::messages::api_versions::{
 };
 use millrace_net::{ApiKey, ErrorCode};
 use millrace_replication::controller::{feature_level, supported_features};
-use millrace_status::protocol::StatusRequest;
+use millrace_status::previous;
 
 use crate::api::Handler;
 use crate::api::table::{self, HANDLED, Handled};
@@ -31,19 +31,6 @@ impl Handler<'_> {
     /// that lists the supported ones, so the client can retry. Source: KIP-35, KIP-511, KIP-584.
     pub(crate) fn handle_api_versions(&mut self, request: &Request) -> Handled {
         let version = request.to.version;
-        let hidden = self.hidden_telemetry_apis();
-        let api_keys = list(|row| {
-            HANDLED.contains(&row.key)
-                && !hidden.contains(&row.key)
-                && self.network.is_offered(self.cx, request.to.client, *row)
-        });
-        // A controller advertises its own versions: brokers cache them, and it may lead next.
-        let api_keys = if self.network.is_on_controller_listener(self.cx, request.to.client) {
-            api_keys
-        } else {
-            self.restrict_to_controller(api_keys)
-        };
-
         if !advertised(request.to.api).is_some_and(|row| row.serves(version)) {
             let error_code = ErrorCode::UnsupportedVersion.code();
             // The client needs the supported ApiVersions range to retry. Source: KIP-511.
@@ -55,7 +42,7 @@ impl Handler<'_> {
         }
 
         let body: ApiVersionsRequest = request.decode()?;
-        let status_request = StatusRequest::carried_by(&body)?;
+        let report_kind = previous::requested_kind(&body);
         let name = body.client_software_name;
         let software_version = body.client_software_version;
         let is_named = is_software_name(&name) && is_software_name(&software_version);
@@ -73,10 +60,24 @@ impl Handler<'_> {
             return Ok(());
         }
 
-        if let Some(status_request) = status_request {
-            self.handle_status(&request.to, status_request);
+        if let Some(kind) = report_kind {
+            self.node_status(&request.to, kind.request());
             return Ok(());
         }
+
+        let hidden = self.hidden_telemetry_apis();
+        let api_keys = list(|row| {
+            HANDLED.contains(&row.key)
+                && !hidden.contains(&row.key)
+                && (row.key != ApiKey::NodeStatus || body.lists_node_status)
+                && self.network.is_offered(self.cx, request.to.client, *row)
+        });
+        // A controller advertises its own versions: brokers cache them, and it may lead next.
+        let api_keys = if self.network.is_on_controller_listener(self.cx, request.to.client) {
+            api_keys
+        } else {
+            self.restrict_to_controller(api_keys)
+        };
 
         self.network.record_greeting(request.to.client, name, software_version);
         self.network.recognize_greeting(self.cx, request.to.client);
@@ -162,7 +163,11 @@ impl Handler<'_> {
 
     /// Checks that this is the cluster and node that the client expects. A client must send both
     /// ids or neither (`None` and [`ANY_NODE`]).
-    fn check_destination(&self, cluster_id: Option<&str>, node_id: i32) -> Result<(), ErrorCode> {
+    pub(super) fn check_destination(
+        &self,
+        cluster_id: Option<&str>,
+        node_id: i32,
+    ) -> Result<(), ErrorCode> {
         match (cluster_id, node_id) {
             (None, ANY_NODE) => Ok(()),
             (None, _) | (Some(_), ANY_NODE) => Err(ErrorCode::InvalidRequest),

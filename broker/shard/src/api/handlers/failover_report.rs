@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
-use millrace_status::protocol::StatusResponse;
 use millrace_status::report::{NodeReport, PeerReport};
 
 use crate::api::Handler;
@@ -45,7 +44,7 @@ impl Handler<'_> {
         }
 
         let report = NodeReport { peer: Some(peer), ..report::empty(setup) };
-        self.reply(to, &StatusResponse::of(report));
+        self.send_report(to, report);
     }
 
     fn await_failover(&mut self, to: &ReplyTo, job: Arc<FailoverJob>) {
@@ -62,7 +61,7 @@ impl Handler<'_> {
 
         let now = self.cx.now.mono;
         if let Some(report) = job.report.get() {
-            self.reply(&to.parked_until(now), &StatusResponse::of(report.clone()));
+            self.send_report(&to.parked_until(now), report.clone());
         } else if self.cx.is_stopping() || to.began.plus_ms(TIMEOUT_MS) <= now {
             self.refuse_report(&to.parked_until(now), ErrorCode::RequestTimedOut);
         } else {

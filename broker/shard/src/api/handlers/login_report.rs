@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use millrace_authorizer::Operation;
 use millrace_sasl::Mechanism;
-use millrace_status::protocol::StatusResponse;
 use millrace_status::report::{LoginKind, LoginReport};
 
 use crate::api::Handler;
@@ -53,6 +52,6 @@ impl Handler<'_> {
             }
         }
 
-        self.reply(to, &StatusResponse::of(report));
+        self.send_report(to, report);
     }
 }

@@ -1,4 +1,4 @@
-//! Responds to a request for this node's report, from the CLI or from another node.
+//! NodeStatus, version 0: returns this node's report to the CLI or to another node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,9 +6,10 @@ use std::sync::Arc;
 use millrace_authorizer::Operation;
 use millrace_io::{Completion, Computed, Op, Token, Work};
 use millrace_net::messages::api_versions::ApiVersionsResponse;
-use millrace_net::{ErrorCode, Message};
-use millrace_status::protocol::{ReportKind, StatusRequest, StatusResponse};
-use millrace_wire::Writer;
+use millrace_net::messages::node_status::{NodeStatusRequest, NodeStatusResponse};
+use millrace_net::{ApiKey, ErrorCode};
+use millrace_status::protocol::{ReportKind, response_body};
+use millrace_status::report::NodeReport;
 
 use crate::api::Handler;
 use crate::context::{MessageBatch, TokenOwner};
@@ -26,10 +27,13 @@ pub(crate) struct NodeReports {
 }
 
 impl Handler<'_> {
-    pub(super) fn handle_status(&mut self, to: &ReplyTo, request: StatusRequest) {
+    pub(crate) fn node_status(&mut self, to: &ReplyTo, request: NodeStatusRequest) {
+        if let Err(error) = self.check_destination(request.cluster_id.as_deref(), request.node_id) {
+            return self.refuse_report(to, error);
+        }
         // A newer version may request more, and takes a missing report as unknown.
-        let Some(kind) = request.known_kind() else {
-            return self.reply(to, &ApiVersionsResponse::default());
+        let Some(kind) = ReportKind::from_id(request.kind) else {
+            return self.reply(to, &NodeStatusResponse::default());
         };
         if !self.may_request_report(to, kind) {
             return self.refuse_report(to, ErrorCode::ClusterAuthorizationFailed);
@@ -94,11 +98,9 @@ impl Handler<'_> {
         reports.seq = reports.seq.wrapping_add(1);
         reports.waiting.insert(reports.seq, *to);
 
-        let input = (Arc::clone(&self.cx.setup), to.version, kind, topics);
-        let work = Work::new(input, |(setup, version, kind, topics)| {
-            let mut body = Writer::new();
-            StatusResponse::of(report::build(&setup, kind, &topics)).encode(&mut body, version);
-            body.into_vec()
+        let input = (Arc::clone(&self.cx.setup), *to, kind, topics);
+        let work = Work::new(input, |(setup, to, kind, topics)| {
+            response_body(report::build(&setup, kind, &topics), to.api, to.version)
         });
         self.cx
             .ops
@@ -125,7 +127,18 @@ impl Handler<'_> {
         }
     }
 
+    pub(super) fn send_report(&mut self, to: &ReplyTo, report: NodeReport) {
+        let body = response_body(report, to.api, to.version);
+        self.network.reply_with(self.cx, to, |writer, _| writer.raw(&body));
+    }
+
     pub(super) fn refuse_report(&mut self, to: &ReplyTo, error: ErrorCode) {
-        self.reply(to, &ApiVersionsResponse { error_code: error.code(), ..Default::default() });
+        let error_code = error.code();
+        // Version 8395131f requests its reports with ApiVersions.
+        if to.api == ApiKey::ApiVersions {
+            self.reply(to, &ApiVersionsResponse { error_code, ..Default::default() });
+        } else {
+            self.reply(to, &NodeStatusResponse { error_code, ..Default::default() });
+        }
     }
 }

@@ -60,6 +60,11 @@ pub fn requested_kind(message: &ApiVersionsRequest) -> Option<ReportKind> {
     }
 }
 
+/// Whether a request is the check of a witness of that version, which has only these sizes of padding.
+pub fn is_witness(message: &ApiVersionsRequest) -> bool {
+    matches!(message.padding.len(), 1 | 1_500)
+}
+
 /// Returns the response with a report in the form that that version reads.
 pub(crate) fn response(mut report: NodeReport) -> StatusResponse {
     if let Some(failover) = report.failover.take() {

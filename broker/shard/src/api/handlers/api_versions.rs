@@ -43,6 +43,7 @@ impl Handler<'_> {
 
         let body: ApiVersionsRequest = request.decode()?;
         let report_kind = previous::requested_kind(&body);
+        let is_witness = body.is_witness || previous::is_witness(&body);
         let name = body.client_software_name;
         let software_version = body.client_software_version;
         let is_named = is_software_name(&name) && is_software_name(&software_version);
@@ -85,7 +86,7 @@ impl Handler<'_> {
         if is_node && body.disk_report.broker_id != ANY_NODE {
             self.cx.send(ShardId(0), SpaceMessage::Report(Box::new(body.disk_report)));
         }
-        if is_node && body.is_witness {
+        if is_node && is_witness {
             self.cx.send(ShardId(0), MetadataMessage::Witnessed);
         }
 

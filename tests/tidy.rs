@@ -74,7 +74,6 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-authorizer",
             "millrace-balance",
-            "millrace-client",
             "millrace-io",
             "millrace-logging",
             "millrace-net",

@@ -35,7 +35,8 @@ pub mod layers;
 pub mod listeners;
 mod log_dir;
 mod logging;
-pub mod markdown;
+#[cfg(test)]
+mod markdown;
 pub mod membership;
 pub mod offset_reset;
 pub mod peers;

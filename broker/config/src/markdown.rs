@@ -125,7 +125,7 @@ listener has the name in `security.inter.broker.protocol`, Millrace uses the fir
 const WITHOUT_EFFECT: [Status; 2] = [Status::Accepted, Status::Internal];
 
 /// Returns the contents of the file.
-pub fn config_md() -> String {
+fn config_md() -> String {
     let mut out = HEAD.to_owned();
     section(&mut out, "Broker", BROKER, |_| None);
     section(&mut out, "Topic", TOPIC, topic_synonym);

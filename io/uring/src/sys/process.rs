@@ -110,38 +110,20 @@ impl ThreadClock {
     }
 }
 
-/// The resource usage of the whole process.
+/// The CPU time of the whole process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The CPU time in user mode.
     pub user_ns: u64,
     /// The CPU time in the kernel, including io_uring worker threads.
     pub system_ns: u64,
-    /// The peak resident set size.
-    pub resident_bytes_max: u64,
-    /// The number of page faults that needed no disk access.
-    pub minor_faults: u64,
-    /// The number of page faults that read from disk.
-    pub major_faults: u64,
-    /// The number of times that a thread blocked.
-    pub voluntary_switches: u64,
-    /// The number of times that a thread was preempted.
-    pub involuntary_switches: u64,
 }
 
-/// Returns the resource usage of this process so far.
+/// Returns the CPU time of this process so far.
 pub fn usage() -> Usage {
     let raw = rusage(libc::RUSAGE_SELF);
     let ns = |time: libc::timeval| time.tv_sec as u64 * 1_000_000_000 + time.tv_usec as u64 * 1000;
-    Usage {
-        user_ns: ns(raw.ru_utime),
-        system_ns: ns(raw.ru_stime),
-        resident_bytes_max: raw.ru_maxrss as u64 * 1024,
-        minor_faults: raw.ru_minflt as u64,
-        major_faults: raw.ru_majflt as u64,
-        voluntary_switches: raw.ru_nvcsw as u64,
-        involuntary_switches: raw.ru_nivcsw as u64,
-    }
+    Usage { user_ns: ns(raw.ru_utime), system_ns: ns(raw.ru_stime) }
 }
 
 /// Returns the number of blocks that the calling thread has read from disk, including readahead.

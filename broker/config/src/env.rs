@@ -81,7 +81,7 @@ pub(super) fn cluster_id(
 }
 
 /// Returns the name of the setting that an environment variable sets, if any.
-pub fn config_name(variable: &str) -> Option<String> {
+pub(crate) fn config_name(variable: &str) -> Option<String> {
     if NOT_CONFIGURATION.contains(&variable)
         || CLUSTER_ID.contains(&variable)
         || SECRET_FILES.iter().any(|(other, _)| *other == variable)

@@ -18,15 +18,15 @@ pub(super) const LIST: u8 = 4;
 pub struct SettingKey<const TYPE: u8>(&'static str);
 
 /// A setting that can only be read as text: a string, or a scalar without a default.
-pub type TextKey = SettingKey<TEXT>;
+pub(crate) type TextKey = SettingKey<TEXT>;
 /// An integer setting with a default.
 pub type NumberKey = SettingKey<NUMBER>;
 /// A floating-point setting with a default.
-pub type FractionKey = SettingKey<FRACTION>;
+pub(crate) type FractionKey = SettingKey<FRACTION>;
 /// A boolean setting with a default.
-pub type FlagKey = SettingKey<FLAG>;
+pub(crate) type FlagKey = SettingKey<FLAG>;
 /// A list setting.
-pub type ListKey = SettingKey<LIST>;
+pub(crate) type ListKey = SettingKey<LIST>;
 
 /// Returns the key of the broker setting with this name.
 #[macro_export]

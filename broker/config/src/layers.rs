@@ -225,7 +225,7 @@ impl std::fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 /// Reads a whole file.
-pub type ReadFile = fn(&Path) -> std::io::Result<Vec<u8>>;
+pub(crate) type ReadFile = fn(&Path) -> std::io::Result<Vec<u8>>;
 
 /// The inputs from which a configuration is loaded. The caller does all I/O.
 #[derive(Clone, Debug, Default)]

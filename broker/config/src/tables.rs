@@ -10,7 +10,8 @@ mod topic;
 use millrace_replication::config_key::{ConfigKey, ConfigTables, Status, find_key};
 
 pub use broker::{AUTHORIZER, BROKER};
-pub use topic::{CLIENT_METRICS, GROUP, TOPIC};
+pub(crate) use topic::CLIENT_METRICS;
+pub use topic::{GROUP, TOPIC};
 
 /// The least `segment.bytes` and `log.segment.bytes`.
 pub const SEGMENT_BYTES_MIN: i32 = 1 << 20;
@@ -38,7 +39,7 @@ pub const TABLES: ConfigTables =
 
 /// The conversion from a synonym's value to the unit of the setting that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub(crate) enum Unit {
     /// The value is unchanged.
     Same,
     /// The value is in milliseconds, and any negative value means unlimited.
@@ -51,7 +52,7 @@ pub enum Unit {
 
 impl Unit {
     /// Converts a value. The result saturates at `i64::MAX`.
-    pub fn convert(self, value: &str) -> String {
+    pub(crate) fn convert(self, value: &str) -> String {
         let factor: i64 = match self {
             Self::Same => return value.to_owned(),
             Self::Milliseconds => 1,
@@ -93,12 +94,12 @@ const BROKER_SYNONYMS: [(&str, &[(&str, Unit)]); 4] = [
 const UNLISTED_SYNONYMS: [&str; 2] = ["log.flush.scheduler.interval.ms", "log.roll.jitter.hours"];
 
 /// Whether DescribeConfigs lists `synonym` among the synonyms of another setting.
-pub fn is_listed_synonym(synonym: &str) -> bool {
+pub(crate) fn is_listed_synonym(synonym: &str) -> bool {
     !UNLISTED_SYNONYMS.contains(&synonym)
 }
 
 /// Whether DescribeConfigs returns a setting even if it is not set.
-pub fn is_always_described(key: &ConfigKey) -> bool {
+pub(crate) fn is_always_described(key: &ConfigKey) -> bool {
     !matches!(key.status, Status::Internal | Status::InternalUsed)
 }
 
@@ -146,7 +147,7 @@ const TOPIC_SYNONYMS: [(&str, &str); 37] = [
 
 /// Returns the names under which a broker setting is looked up, in order. Most settings have only
 /// their own name.
-pub fn broker_synonyms(name: &str) -> Vec<(&str, Unit)> {
+pub(crate) fn broker_synonyms(name: &str) -> Vec<(&str, Unit)> {
     match BROKER_SYNONYMS.iter().find(|(primary, _)| *primary == name) {
         Some((_, synonyms)) => synonyms.to_vec(),
         // A synonym of lower precedence is also looked up only under its own name, and keeps its unit.
@@ -160,7 +161,7 @@ pub fn topic_synonym(name: &str) -> Option<&'static str> {
 }
 
 /// Returns the broker setting that supplies the default of a group setting, if there is one.
-pub fn group_synonym(name: &str) -> Option<&'static str> {
+pub(crate) fn group_synonym(name: &str) -> Option<&'static str> {
     if name == "streams.assignor.name" {
         return Some("group.streams.assignors");
     }

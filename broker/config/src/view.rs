@@ -283,7 +283,7 @@ impl<'a> View<'a> {
 
     /// Returns a list of pairs. Kafka parses these differently from other lists and ignores
     /// trailing commas.
-    pub fn pairs(&self, key: TextKey) -> Vec<String> {
+    pub(crate) fn pairs(&self, key: TextKey) -> Vec<String> {
         let mut pairs = self.distinct_items(key);
         // The list has no duplicates, so at most one entry is empty.
         pairs.pop_if(|last| last.is_empty());

@@ -65,7 +65,7 @@ impl std::fmt::Debug for TlsState {
 
 /// The differences that are allowed between a certificate and its replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AllowedChanges {
+pub(crate) struct AllowedChanges {
     /// `ssl.allow.dn.changes`: the subject may differ.
     pub subject: bool,
     /// `ssl.allow.san.changes`: subject alternative names may be removed.
@@ -90,7 +90,7 @@ impl ListenerTls {
     }
 
     /// Returns when that certificate, or one that it depends on, expires.
-    pub fn expiry(&self) -> WallMs {
+    pub(crate) fn expiry(&self) -> WallMs {
         self.current().context.expiry
     }
 
@@ -108,7 +108,7 @@ impl ListenerTls {
 
     /// Returns the principal of a client's certificate, or the anonymous principal if the client
     /// presented none. Returns `None` if no mapping rule matches; the client must then be rejected.
-    pub fn principal(&self, session: &Session) -> Option<Principal> {
+    pub(crate) fn principal(&self, session: &Session) -> Option<Principal> {
         let Some(leaf) = session.peer_certificates().first() else {
             return Some(Principal::anonymous());
         };
@@ -117,14 +117,14 @@ impl ListenerTls {
     }
 
     /// The principal that the mapping rules give to this listener's own certificate.
-    pub fn own_principal(&self) -> Option<Principal> {
+    pub(crate) fn own_principal(&self) -> Option<Principal> {
         let state = self.current();
         state.rules.name(&state.context.certificate.subject).map(|name| Principal::user(&name))
     }
 
     /// Builds the replacement for the current state, or returns `None` if nothing changed. As in
     /// Kafka, clients that accepted the old certificate must be able to accept the new one.
-    pub fn prepare_reload(
+    pub(crate) fn prepare_reload(
         &self,
         config: &TlsConfig,
         files: StoreFiles,

@@ -302,14 +302,14 @@ impl Setup {
 
     /// Maps the advertised id of one of this node's shards back to the node id. Other ids are
     /// returned unchanged.
-    pub fn node_id_of(&self, id: i32) -> i32 {
+    pub(crate) fn node_id_of(&self, id: i32) -> i32 {
         let has_shards = self.listeners.iter().any(|listener| listener.shard.is_some());
         let is_own = (0..self.shards).any(|shard| self.advertised_id(ShardId(shard)) == id);
         if has_shards && is_own { self.node_id } else { id }
     }
 
     /// Returns the per-shard ports of a listener.
-    pub fn shard_ports(&self, listener: &str) -> impl Iterator<Item = (ShardId, u16)> {
+    pub(crate) fn shard_ports(&self, listener: &str) -> impl Iterator<Item = (ShardId, u16)> {
         let same = self.listeners.iter().filter(move |bound| bound.name == listener);
         same.filter_map(|bound| Some((bound.shard?, bound.port)))
     }
@@ -328,4 +328,4 @@ impl Setup {
 
 /// The first leader epoch of a standalone node's metadata log. With one voter there are no
 /// elections. A log that a Kafka controller wrote continues in its last epoch.
-pub const METADATA_LEADER_EPOCH: i32 = 1;
+pub(crate) const METADATA_LEADER_EPOCH: i32 = 1;

@@ -691,11 +691,6 @@ impl Shard {
         self.cx.is_serving()
     }
 
-    /// Whether shutdown has begun.
-    pub fn is_stopping(&self) -> bool {
-        self.cx.is_stopping()
-    }
-
     /// Whether the shard's thread may end.
     pub fn is_finished(&self) -> bool {
         self.cx.phase == Phase::Finished

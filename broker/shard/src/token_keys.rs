@@ -24,7 +24,7 @@ impl TokenKeys {
     }
 
     /// Returns the most recently fetched keys.
-    pub fn current(&self) -> Arc<Keys> {
+    pub(crate) fn current(&self) -> Arc<Keys> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -34,7 +34,7 @@ impl TokenKeys {
     }
 
     /// Requests a refresh because a token matched no key. This never blocks.
-    pub fn request_refresh(&self) {
+    pub(crate) fn request_refresh(&self) {
         // If the channel is full, a refresh has already been requested.
         let _ = self.requested.try_send(());
     }

@@ -163,7 +163,7 @@ pub const GROUP: &[ConfigKey] = keys! {
 };
 
 /// The settings of client metrics subscriptions, sorted by name.
-pub const CLIENT_METRICS: &[ConfigKey] = keys! {
+pub(crate) const CLIENT_METRICS: &[ConfigKey] = keys! {
     "interval.ms" Int Some("300000"), Between(100, 3_600_000), ClusterWide, Used,
         "Interval at which clients push metrics, in milliseconds.";
     "match" List Some(""), Set(&[]), ClusterWide, Used,

@@ -61,7 +61,7 @@ impl Resource {
     }
 
     /// Describes the shortage for the log.
-    pub const fn shortage(self) -> &'static str {
+    pub(crate) const fn shortage(self) -> &'static str {
         match self {
             Self::InFlightRequests => "requests arrive faster than they are stored and replicated",
             Self::RequestMemory => "large requests wait for memory (queued.max.request.bytes)",

@@ -21,7 +21,7 @@ impl Default for ErrorCounts {
 impl ErrorCounts {
     /// Counts the errors of a response and of all its items.
     #[inline]
-    pub fn add_all<M: Message>(&self, response: &M, version: i16) {
+    pub(crate) fn add_all<M: Message>(&self, response: &M, version: i16) {
         response.for_each_error_code(version, |code| self.add(M::KEY, code));
     }
 

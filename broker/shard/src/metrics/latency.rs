@@ -13,7 +13,7 @@ pub const LATENCY_BUCKETS: usize = bucket_count(0);
 pub const TRACKED_US_MAX: u64 = 1 << 26;
 
 /// A histogram with one bucket for each power of two. It is small, because each API has one.
-pub type ApiLatency = Latency<0, LATENCY_BUCKETS>;
+pub(crate) type ApiLatency = Latency<0, LATENCY_BUCKETS>;
 
 /// A histogram with 32 buckets for each power of two, which takes 5.5 KiB.
 pub type StageLatency = Latency<5, { bucket_count(5) }>;

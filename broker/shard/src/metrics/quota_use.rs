@@ -10,10 +10,10 @@ use std::sync::Arc;
 use millrace_net::quota::{QuotaEntity, UsageTotals};
 
 /// The maximum number of entities that a shard reports. Each has several series.
-pub const HOLDERS_MAX: usize = 1_000;
+pub(crate) const HOLDERS_MAX: usize = 1_000;
 /// An entity that is idle for this long is no longer reported. Kafka expires idle sensors after the
 /// same time.
-pub const IDLE_MS: u64 = 3_600_000;
+pub(crate) const IDLE_MS: u64 = 3_600_000;
 
 /// The totals of one entity. They only increase while the entity is tracked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,7 +62,7 @@ struct Entry {
 
 /// The quota entities that one shard tracks.
 #[derive(Debug, Default)]
-pub struct QuotaTable {
+pub(crate) struct QuotaTable {
     holders: BTreeMap<Arc<QuotaEntity>, Entry>,
     omitted: usize,
     has_changed: bool,
@@ -70,7 +70,7 @@ pub struct QuotaTable {
 
 impl QuotaTable {
     /// Adds recent usage and removes idle entities.
-    pub fn record(&mut self, now_ms: u64, usage: Vec<(QuotaEntity, UsageTotals)>) {
+    pub(crate) fn record(&mut self, now_ms: u64, usage: Vec<(QuotaEntity, UsageTotals)>) {
         let previously_omitted = std::mem::take(&mut self.omitted);
         let previous_count = self.holders.len();
         self.holders.retain(|_, entry| now_ms.saturating_sub(entry.last_ms) < IDLE_MS);
@@ -93,12 +93,12 @@ impl QuotaTable {
     }
 
     /// Whether anything changed since the last published report.
-    pub const fn has_changed(&self) -> bool {
+    pub(crate) const fn has_changed(&self) -> bool {
         self.has_changed
     }
 
     /// Builds a report. Call [`Self::mark_published`] once it is published.
-    pub fn report(&self) -> QuotaUse {
+    pub(crate) fn report(&self) -> QuotaUse {
         let holders = self.holders.iter();
         QuotaUse {
             holders: holders.map(|(holder, entry)| (Arc::clone(holder), entry.totals)).collect(),
@@ -107,12 +107,12 @@ impl QuotaTable {
     }
 
     /// Marks the current state as published.
-    pub const fn mark_published(&mut self) {
+    pub(crate) const fn mark_published(&mut self) {
         self.has_changed = false;
     }
 
     /// Whether no entity is tracked.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.holders.is_empty()
     }
 }

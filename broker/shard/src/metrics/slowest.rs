@@ -11,13 +11,13 @@ use millrace_io::Mono;
 use millrace_net::ApiKey;
 
 /// The number of requests kept per shard and minute.
-pub const SLOWEST_MAX: usize = 16;
+pub(crate) const SLOWEST_MAX: usize = 16;
 /// The length of a period.
 const PERIOD_NS: u64 = 60_000_000_000;
 /// Faster requests are never kept.
-pub const SLOW_NS_MIN: u64 = 100_000;
+pub(crate) const SLOW_NS_MIN: u64 = 100_000;
 /// The number of characters of a client id that are kept.
-pub const CLIENT_ID_CHARS_MAX: usize = 64;
+pub(crate) const CLIENT_ID_CHARS_MAX: usize = 64;
 
 /// One request and the durations of its stages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Slowest {
     }
 
     /// Returns the number of the period that contains a time.
-    pub const fn period_of(now: Mono) -> u64 {
+    pub(crate) const fn period_of(now: Mono) -> u64 {
         now.0 / PERIOD_NS
     }
 

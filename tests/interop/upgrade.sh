@@ -2,6 +2,7 @@
 # Upgrades and downgrades a cluster of the last release under load (python/upgrade.py).
 #
 # usage: upgrade.sh [COMMIT]            (default: the last release)
+#        upgrade.sh --secured [COMMIT]  with TLS, SCRAM logins and ACLs (python/upgrade_secured.py)
 #        upgrade.sh --tiered [COMMIT]   with a bucket, a mirror and a share group (python/upgrade_tiered.py; default: 8944e7d)
 #        upgrade.sh --compressed [COMMIT]   the way back from compressed segments (python/decompressed.py; default: 5a063907)
 # The commit is built once and kept in $INTEROP_CACHE, unless OLD_MILLRACE names a build of it. MILLRACE names the
@@ -11,7 +12,10 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=/dev/null
 . "$here/kafka/env.sh"
 script=upgrade.py release=8395131f
-if [ "${1:-}" = --tiered ]; then
+if [ "${1:-}" = --secured ]; then
+    script=upgrade_secured.py
+    shift
+elif [ "${1:-}" = --tiered ]; then
     script=upgrade_tiered.py release=8944e7d
     shift
 elif [ "${1:-}" = --compressed ]; then

@@ -225,11 +225,11 @@ def numbers(first, end):
     return [b"%d" % number for number in range(first, end)]
 
 
-def play(situations, folder, at_once=3):
+def play(situations, folder, at_once=3, kind=Cluster):
     """Plays those that the command line names, or all, each with nodes of its own."""
 
     def play_one(situation):
-        it = Cluster(folder, situation.__name__)
+        it = kind(folder, situation.__name__)
         try:
             situation(it)
             return it.checks.count

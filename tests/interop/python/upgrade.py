@@ -146,11 +146,18 @@ def verify(it, load):
     print(f"{load.rounds * len(PARTITIONS)} records, {len(load.committed)} commits and {load.aborted} aborts verified")
 
 
+def create_topics(it) -> list[str]:
+    """Creates the topics of a load without a prefix, and returns their names."""
+    names = ["plain", "transactional"]
+    replicas = [it.nodes[first:] + it.nodes[:first] for first in PARTITIONS]
+    for name in names:
+        it.topic(*replicas, name=name, min_insync_replicas=2)
+    return names
+
+
 def rolling_upgrade(it):
     start_old_nodes(it)
-    replicas = [it.nodes[first:] + it.nodes[:first] for first in PARTITIONS]
-    for name in ("plain", "transactional"):
-        it.topic(*replicas, name=name, min_insync_replicas=2)
+    create_topics(it)
 
     load = Load(it)
     load.wait("transactions commit", lambda: load.committed)

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level directories from the lowest to the highest. `.` is the program, in `src`.
 const LAYERS: &[&str] = &[
+    "collections",
     "io",
     "text",
     "net",
@@ -74,6 +75,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-authorizer",
             "millrace-balance",
+            "millrace-collections",
             "millrace-io",
             "millrace-logging",
             "millrace-net",
@@ -94,6 +96,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-authorizer",
             "millrace-client",
+            "millrace-collections",
             "millrace-config",
             "millrace-engine",
             "millrace-groups",
@@ -125,6 +128,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-balance",
             "millrace-blocks",
             "millrace-client",
+            "millrace-collections",
             "millrace-config",
             "millrace-engine",
             "millrace-groups",
@@ -158,6 +162,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-cli-base",
             "millrace-cli-records",
             "millrace-client",
+            "millrace-collections",
             "millrace-engine",
             "millrace-host",
             "millrace-host-checks",
@@ -183,6 +188,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "millrace-blocks",
             "millrace-client",
+            "millrace-collections",
             "millrace-engine",
             "millrace-io",
             "millrace-net",
@@ -201,6 +207,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-blocks",
             "millrace-cli-base",
             "millrace-client",
+            "millrace-collections",
             "millrace-engine",
             "millrace-net",
             "millrace-quorum",
@@ -209,9 +216,11 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
+    ("collections", &[]),
     (
         "coordinators/groups",
         &[
+            "millrace-collections",
             "millrace-engine",
             "millrace-io",
             "millrace-net",
@@ -224,7 +233,10 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         "coordinators/share",
         &["millrace-io", "millrace-net", "millrace-replication", "millrace-wire"],
     ),
-    ("coordinators/transactions", &["millrace-io", "millrace-net", "millrace-wire"]),
+    (
+        "coordinators/transactions",
+        &["millrace-collections", "millrace-io", "millrace-net", "millrace-wire"],
+    ),
     ("deploy", &["millrace-cli"]),
     ("engine", &["millrace-io", "millrace-properties", "millrace-wire"]),
     ("engine/blocks", &["millrace-engine", "millrace-io"]),
@@ -236,6 +248,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     (
         "net/client",
         &[
+            "millrace-collections",
             "millrace-io",
             "millrace-net",
             "millrace-properties",
@@ -250,16 +263,23 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("net/sasl", &[]),
     ("net/tls", &["millrace-io", "millrace-text"]),
     ("net/wire", &[]),
-    ("replication", &["millrace-properties", "millrace-wire"]),
+    ("replication", &["millrace-collections", "millrace-properties", "millrace-wire"]),
     ("replication/authorizer", &["millrace-replication"]),
-    ("replication/balance", &["millrace-replication", "millrace-wire"]),
+    ("replication/balance", &["millrace-collections", "millrace-replication", "millrace-wire"]),
     (
         "replication/mirror",
-        &["millrace-net", "millrace-replication", "millrace-text", "millrace-wire"],
+        &[
+            "millrace-collections",
+            "millrace-net",
+            "millrace-replication",
+            "millrace-text",
+            "millrace-wire",
+        ],
     ),
     (
         "replication/quorum",
         &[
+            "millrace-collections",
             "millrace-engine",
             "millrace-io",
             "millrace-net",
@@ -323,6 +343,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         "tier",
         &[
             "millrace-blocks",
+            "millrace-collections",
             "millrace-engine",
             "millrace-groups",
             "millrace-io",
@@ -353,6 +374,7 @@ const COMPONENTS: &[(&str, &[&str])] = &[
 
 /// The crates that perform no I/O.
 const PURE_CRATES: &[&str] = &[
+    "collections",
     "io",
     "net/wire",
     "engine",

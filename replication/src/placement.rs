@@ -8,6 +8,7 @@ mod placer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_wire::Uuid;
 
 pub use disks::{Disk, DiskPlacer};
@@ -87,7 +88,7 @@ pub fn assumed_racks<'a>(
 pub fn drained_nodes(image: &Image) -> BTreeSet<BrokerId> {
     let list = image.cluster_config().and_then(|settings| settings.get(DRAINED_NODES));
     let entries = list.into_iter().flat_map(|list| list.split(','));
-    entries.filter_map(|id| id.trim().parse().ok().map(BrokerId)).collect()
+    entries.filter_map(|id| id.trim().parse().ok().map(BrokerId)).collect_tree()
 }
 
 /// Describes every registered broker.

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_io::{Condition, StoreAction, StoreErrorKind, WallMs};
 use millrace_quorum::snapshot;
 use millrace_replication::controller::history::History;
@@ -136,7 +137,7 @@ impl Backup {
 pub async fn list(io: &Io) -> Result<Vec<BackupId>> {
     let keys = io.list(PREFIX).await?;
     let mut ids: Vec<BackupId> = keys.iter().filter_map(|key| BackupId::of_key(key)).collect();
-    ids.sort();
+    ids.sort_shared();
     Ok(ids)
 }
 
@@ -231,7 +232,7 @@ impl BackupWriter {
 
         let keys: Vec<String> =
             expired(&backups, io.now().wall, retention_ms).map(BackupId::key).collect();
-        self.times = backups.into_iter().collect();
+        self.times = backups.into_iter().collect_tree();
         io.delete(&keys).await
     }
 }

@@ -1,6 +1,7 @@
 //! The settings that a broker applies to its data but that the backup of the metadata lacks, such
 //! as those of its file. Each broker stores its own, because a controller may have other files.
 
+use millrace_collections::CollectTree as _;
 use millrace_io::Condition;
 use millrace_replication::BrokerId;
 use millrace_replication::image::Overrides;
@@ -74,5 +75,5 @@ fn read_settings(reader: &mut Reader<'_>) -> Parsed<Overrides> {
         let value = reader.nullable_string()?.unwrap_or_default().to_owned();
         Ok((name, value))
     })?;
-    Ok(settings.into_iter().collect())
+    Ok(settings.into_iter().collect_tree())
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::{BatchIter, Offset};
 use millrace_properties::split_list;
 use millrace_replication::controller::tier;
@@ -53,7 +54,7 @@ impl Catalog {
     pub(crate) fn broker_ids(&self) -> Vec<BrokerId> {
         let partitions = self.image.topics().flat_map(|topic| topic.partitions());
         let mut ids: BTreeSet<_> =
-            partitions.flat_map(|partition| partition.replicas.iter().copied()).collect();
+            partitions.flat_map(|partition| partition.replicas.iter().copied()).collect_tree();
         ids.extend(self.image.brokers().map(|broker| broker.id));
         ids.into_iter().collect()
     }

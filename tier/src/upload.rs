@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use millrace_collections::SharedSort as _;
 use millrace_engine::crc::crc32c;
 use millrace_engine::{AbortedTxn, BatchEnd, BatchIter, Offset, UploadSource};
 use millrace_io::budget::Reservation;
@@ -130,7 +131,7 @@ pub(crate) async fn seal_at(
     writer.feed_whole(io, batches.into()).await?;
 
     // A transaction that spans several entries is in the index of each.
-    aborted.sort_by_key(|txn| txn.last_offset);
+    aborted.sort_shared_by_key(|txn| txn.last_offset);
     aborted.dedup_by_key(|txn| txn.last_offset);
     writer.finish_copy(io, draft, aborted, ends_with_entry.then_some(snapshots)).await
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_logging::LogLevels;
 use millrace_replication::Image;
 use millrace_replication::config_key::{ConfigKey, UpdateMode};
@@ -135,7 +136,7 @@ fn describe_topic_setting(
 /// included.
 pub fn describe_broker(view: &View<'_>, wanted: NameFilter<'_>) -> Vec<SettingDescription> {
     let mut names: BTreeSet<&str> =
-        BROKER.iter().filter(|key| is_always_described(key)).map(|key| key.name).collect();
+        BROKER.iter().filter(|key| is_always_described(key)).map(|key| key.name).collect_tree();
     names.extend(view.statics.iter().map(|(name, _)| name));
     for overrides in [view.broker, view.cluster].into_iter().flatten() {
         names.extend(overrides.keys().map(String::as_str));

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use millrace_collections::CollectTree as _;
 use millrace_sasl::Secret;
 use millrace_sasl::jaas::{self, Entry, JaasError};
 use millrace_text::decode::decode;
@@ -115,7 +116,7 @@ fn system_properties(environment: &[(String, String)]) -> BTreeMap<String, Secre
         .flat_map(|(_, options)| options.split_whitespace())
         .filter_map(|word| word.trim_start_matches(QUOTES).strip_prefix("-D")?.split_once('='))
         .map(|(name, value)| (name.to_owned(), Secret::new(value.trim_matches(QUOTES))))
-        .collect()
+        .collect_tree()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_properties::split_list;
 use millrace_wire::SecurityProtocol;
 
@@ -224,7 +225,7 @@ impl Listeners {
             wait_ms: if has_port { wait_ms } else { 0 },
             founding_peers: 0,
             awaits_metadata: false,
-            listeners: listeners.collect(),
+            listeners: listeners.collect_tree(),
         }
     }
 

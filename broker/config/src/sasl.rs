@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_sasl::jaas::{self, Entry};
 use millrace_sasl::{Mechanism, Secret};
 
@@ -162,7 +163,7 @@ pub(super) fn entries(
         Mechanism::Scram(_) => SCRAM_MODULE,
         Mechanism::Bearer => BEARER_MODULE,
     };
-    entries.sort_by_key(|entry| entry.module != own_module);
+    entries.sort_shared_by_key(|entry| entry.module != own_module);
     Ok(entries)
 }
 
@@ -188,7 +189,7 @@ fn plain_users(entries: &[Entry]) -> BTreeMap<String, Secret> {
     options
         .flat_map(|entry| &entry.options)
         .filter_map(|(key, value)| Some((key.strip_prefix(USER)?.to_owned(), value.clone())))
-        .collect()
+        .collect_tree()
 }
 
 fn no_users(listener: &str) -> ConfigError {

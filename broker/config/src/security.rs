@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_tls::ClientAuth;
 use millrace_wire::SecurityProtocol;
 
@@ -64,7 +65,7 @@ pub fn unauthenticated_listeners<'a>(
     listeners: impl Iterator<Item = (&'a str, SecurityProtocol)>,
 ) -> Option<String> {
     // A listener appears once for each of its sockets.
-    let listeners: BTreeMap<_, _> = listeners.collect();
+    let listeners: BTreeMap<_, _> = listeners.collect_tree();
     let (closed, open): (Vec<&str>, Vec<&str>) =
         listeners.keys().partition(|name| authenticates(view, name, listeners[**name]));
     if closed.is_empty() || open.is_empty() {

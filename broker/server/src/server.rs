@@ -20,6 +20,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Barrier, OnceLock};
 
+use millrace_collections::CollectTree as _;
 use millrace_config::{AdvertisedHost, BrokerConfig, Loaded, TABLES, View, setting};
 use millrace_io::ShardId;
 use millrace_logging::target;
@@ -500,7 +501,7 @@ fn setup(launch: &Launch, bound: &[(&BindAddress, SocketAddr)]) -> Setup {
                 .per_ip_overrides
                 .keys()
                 .map(|host| (host.clone(), addresses_of(host)))
-                .collect(),
+                .collect_tree(),
             connections_max_idle_ms: u64::try_from(config.connections.idle_ms_max).ok(),
         },
         storage: StorageConfig {

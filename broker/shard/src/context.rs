@@ -58,6 +58,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use millrace_blocks::SegmentFiles;
+use millrace_collections::CollectTree as _;
 use millrace_config::{RuntimeSettings, View, cordon};
 use millrace_engine::{DiskBudget, LeaderEpoch, Shortfall, SpaceReservation, SpaceUse};
 use millrace_io::slab::Key;
@@ -350,7 +351,7 @@ impl Context {
     /// The ids of the online log directories that are nearly full.
     pub(crate) fn full_dirs(&self) -> FullDirs {
         let dirs = self.directory_ids.iter().enumerate();
-        dirs.filter(|(dir, _)| self.is_nearly_full(*dir)).filter_map(|(_, id)| *id).collect()
+        dirs.filter(|(dir, _)| self.is_nearly_full(*dir)).filter_map(|(_, id)| *id).collect_tree()
     }
 
     /// Whether each log directory takes new replicas, with the settings of `image`.

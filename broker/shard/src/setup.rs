@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use millrace_authorizer::AuthorizerConfig;
+use millrace_collections::CollectTree as _;
 use millrace_config::{
     ConfigError, ControllerQuorum, ControllerRole, DelegationConfig, Discovery, ListenerSecurity,
     LogDir, Membership, PeerConfig, ReplicationConfig, SHARD_ID_STEP, shared_defaults,
@@ -291,7 +292,7 @@ impl Setup {
 
     /// Returns when the certificate of each TLS listener stops being valid.
     pub fn certificate_expiries(&self) -> BTreeMap<&str, WallMs> {
-        self.tls_listeners().map(|(name, tls)| (name, tls.expiry())).collect()
+        self.tls_listeners().map(|(name, tls)| (name, tls.expiry())).collect_tree()
     }
 
     /// Returns the broker id that is advertised for a shard when per-shard listeners are

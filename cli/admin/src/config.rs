@@ -7,6 +7,7 @@ use millrace_cli_base::config::{Resource, SOURCE_DEFAULT, describe, source};
 use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::{examples, key_value};
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
 use millrace_replication::ResourceType;
 use millrace_replication::config_key::ConfigTables;
@@ -131,7 +132,7 @@ impl Config {
                 crate::irreversible::change_settings(&mut cluster, &resource, &set.pairs, &[])?;
 
                 let shown = known.redacted(&set.pairs);
-                let pairs: BTreeMap<_, _> = shown.iter().cloned().collect();
+                let pairs: BTreeMap<_, _> = shown.iter().cloned().collect_tree();
                 let changes: Vec<_> =
                     shown.iter().map(|(key, value)| format!("{key}={value}")).collect();
                 let text = format!("{resource}: {}", changes.join(" "));
@@ -173,7 +174,7 @@ impl Describe {
                 .hint("use --all without a key to list all settings"));
         }
 
-        entries.sort_by(|a, b| a.name.cmp(&b.name));
+        entries.sort_shared_by(|a, b| a.name.cmp(&b.name));
         let row = |entry: DescribeConfigsResourceResult| {
             vec![
                 json!(entry.name),

@@ -7,6 +7,7 @@ use millrace_cli_base::cluster::{CLIENT_ID, Cluster};
 use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::{examples, key_value};
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use serde_json::{Value, json};
@@ -79,7 +80,7 @@ pub(crate) fn list(cluster: &mut Cluster) -> Result<Vec<Value>, CliError> {
     let mut response = cluster.bootstrap.call_up_to(&request, 4)?;
     check("features", response.error_code, None)?;
 
-    response.supported_features.sort_by(|a, b| a.name.cmp(&b.name));
+    response.supported_features.sort_shared_by(|a, b| a.name.cmp(&b.name));
     let rows = response.supported_features.iter().map(|feature| {
         let finalized = response.finalized_features.iter().find(|other| other.name == feature.name);
         let level = finalized.map_or(0, |finalized| finalized.max_version_level);
@@ -95,7 +96,7 @@ pub(crate) fn list(cluster: &mut Cluster) -> Result<Vec<Value>, CliError> {
 
 impl Set {
     fn run(self) -> Result<(), CliError> {
-        let names: BTreeSet<_> = self.levels.iter().map(|(name, _)| name).collect();
+        let names: BTreeSet<_> = self.levels.iter().map(|(name, _)| name).collect_tree();
         if names.len() < self.levels.len() {
             return Err(CliError::usage("a feature is named twice"));
         }

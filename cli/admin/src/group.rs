@@ -16,6 +16,7 @@ use millrace_cli_base::coordinator::coordinator;
 use millrace_cli_base::error::{CliError, Failures, check};
 use millrace_cli_base::examples;
 use millrace_client::group::Offsets;
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_groups::DeleteGroupsRequest;
 use millrace_net::messages::list_groups::{ListGroupsRequest, ListedGroup};
@@ -124,7 +125,7 @@ fn committed(cluster: &mut Cluster, node: i32, group: &str) -> Result<Offsets, C
     let names: BTreeMap<Uuid, String> = topics
         .filter(|topic| !topic.topic_id.is_zero())
         .filter_map(|topic| Some((topic.topic_id, topic.name?)))
-        .collect();
+        .collect_tree();
 
     let response = cluster.node(node)?.call(&request)?;
     let subject = format!("offsets of group {group}");

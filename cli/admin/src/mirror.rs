@@ -17,6 +17,7 @@ use millrace_cli_base::error::CliError;
 use millrace_cli_base::outage::{every, retry_while};
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::{examples, output};
+use millrace_collections::CollectTree as _;
 use millrace_mirror::protocol::{Action, Request, Response, Stage, Status};
 use millrace_mirror::{Settings, State};
 use millrace_text::units;
@@ -184,7 +185,7 @@ impl Mirror {
                 if with_topics {
                     let partitions = describe(&mut cluster, &name)?.partitions;
                     let topics: BTreeSet<_> =
-                        partitions.into_iter().map(|(topic, ..)| topic).collect();
+                        partitions.into_iter().map(|(topic, ..)| topic).collect_tree();
                     // This warns of the records that the deletion loses.
                     irreversible::list_topics(&cluster, &Vec::from_iter(topics));
                 }
@@ -215,7 +216,7 @@ fn call(cluster: &mut Cluster, name: &str, action: Action) -> Result<Vec<Status>
 /// Returns the mirrored topics. A cluster that does not describe mirrors has none.
 pub(crate) fn topics(cluster: &mut Cluster) -> BTreeSet<String> {
     let mirrors = call(cluster, "", Action::Describe).unwrap_or_default();
-    mirrors.into_iter().flat_map(|status| status.partitions).map(|(topic, ..)| topic).collect()
+    mirrors.into_iter().flat_map(|status| status.partitions).map(|(topic, ..)| topic).collect_tree()
 }
 
 /// Describes the mirror with this name, or the only one if the name is empty.
@@ -395,7 +396,7 @@ impl Promote {
         for line in &lines {
             output::warn(line);
         }
-        Ok(lines.into_iter().collect())
+        Ok(lines.into_iter().collect_tree())
     }
 
     /// Waits until the mirror is promoted, and warns of losses that are not `listed` yet.

@@ -12,6 +12,7 @@ use millrace_cli_base::offsets::{LATEST, offsets};
 use millrace_cli_base::selector::{Partitions, SELECTOR, Selector, indexes, select};
 use millrace_cli_base::start::Start;
 use millrace_cli_base::{byte_rate, examples};
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::metadata::MetadataResponsePartition;
 use millrace_replication::ResourceType;
@@ -269,7 +270,7 @@ fn set_throttle(common: &Common, rate: Option<i64>) -> Result<(), CliError> {
     // The previous settings are not restored, because the throttle must outlive this command.
     Throttle::set(&mut cluster, &moving, rate)?;
     let topics: std::collections::BTreeSet<_> =
-        moving.iter().map(|moved| &moved.from.topic).collect();
+        moving.iter().map(|moved| &moved.from.topic).collect_tree();
     let text = format!(
         "the moves are limited to {rate} bytes per second; remove the limit with --off afterwards"
     );

@@ -18,6 +18,7 @@ use millrace_cli_base::output::{self, objects, table};
 use millrace_cli_base::replicas::{replication, warn_of_single_replica};
 use millrace_cli_base::selector::indexes;
 use millrace_cli_base::{examples, key_value};
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_net::ErrorCode;
 use millrace_net::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use millrace_net::messages::create_topics::{
@@ -262,7 +263,7 @@ impl Create {
             return Ok((value, text));
         }
 
-        let configs: BTreeMap<_, _> = self.config.iter().cloned().collect();
+        let configs: BTreeMap<_, _> = self.config.iter().cloned().collect_tree();
         let pairs: Vec<_> = configs.iter().map(|(key, value)| format!("{key}={value}")).collect();
         if exists {
             let command = format!("millrace topic alter {name} --set {}", pairs.join(" --set "));
@@ -289,7 +290,7 @@ impl List {
         let mut cluster = self.common.connect()?;
         let mut topics = cluster.metadata(None)?.topics;
         topics.retain(|topic| self.internal || !topic.is_internal);
-        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.sort_shared_by(|a, b| a.name.cmp(&b.name));
 
         let row = |topic: &MetadataResponseTopic| {
             let id = topic.topic_id;
@@ -388,7 +389,7 @@ fn partition_rows(
     }
 
     let mut partitions: Vec<_> = topic.partitions.iter().collect();
-    partitions.sort_by_key(|partition| partition.partition_index);
+    partitions.sort_shared_by_key(|partition| partition.partition_index);
     let row = |partition: &MetadataResponsePartition| {
         let index = partition.partition_index;
         let start = starts.get(&index);
@@ -416,7 +417,7 @@ fn overrides(
     }
     let entries = config::describe(cluster, &Resource::topic(name), None)?;
     let overrides = entries.into_iter().filter(|entry| entry.config_source == config::SOURCE_TOPIC);
-    Ok(overrides.map(|entry| (entry.name, entry.value)).collect())
+    Ok(overrides.map(|entry| (entry.name, entry.value)).collect_tree())
 }
 
 impl Alter {
@@ -465,7 +466,7 @@ impl Alter {
         let value = json!({
             "name": name,
             "partitions": self.partitions,
-            "set": self.set.iter().cloned().collect::<BTreeMap<_, _>>(),
+            "set": self.set.iter().cloned().collect_tree::<BTreeMap<_, _>>(),
             "unset": self.unset,
         });
         let text = format!("topic {name} now has {}", changed.join(", "));

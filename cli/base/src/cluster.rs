@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use millrace_client::{Client, Security};
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_net::ErrorCode;
 use millrace_net::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
@@ -65,7 +66,7 @@ impl Cluster {
     pub fn connect_again(&self) -> Result<Self, CliError> {
         // The address that has already responded goes first.
         let mut seeds = self.seeds.clone();
-        seeds.0.sort_by_key(|address| address != self.bootstrap.address());
+        seeds.0.sort_shared_by_key(|address| address != self.bootstrap.address());
         Self::connect(&seeds, self.security.clone())
     }
 
@@ -121,7 +122,7 @@ impl Cluster {
             .brokers
             .iter()
             .map(|broker| (broker.node_id, host_and_port(&broker.host, broker.port)))
-            .collect();
+            .collect_tree();
         Ok(response)
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
 };
@@ -166,7 +167,7 @@ pub fn min_isrs(
     metadata: &MetadataResponse,
 ) -> Result<BTreeMap<String, usize>, CliError> {
     let topics = of_topics(cluster, metadata, Some(&[MIN_ISR]))?.into_iter();
-    Ok(topics.filter_map(|(name, entries)| Some((name, min_isr(&entries)?))).collect())
+    Ok(topics.filter_map(|(name, entries)| Some((name, min_isr(&entries)?))).collect_tree())
 }
 
 /// Like [`min_isrs`], but without the built-in default, which follows a topic's number of replicas.
@@ -179,7 +180,7 @@ pub fn configured_min_isrs(
         entries.retain(|entry| entry.config_source != SOURCE_DEFAULT);
         Some((name, min_isr(&entries)?))
     });
-    Ok(configured.collect())
+    Ok(configured.collect_tree())
 }
 
 /// Changes some settings of a resource and resets others to their defaults.

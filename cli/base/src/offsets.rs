@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -87,7 +88,7 @@ fn list_offsets(
     let name = topic.name.clone().unwrap_or_default();
     let mut by_leader: BTreeMap<i32, Vec<ListOffsetsPartition>> = BTreeMap::new();
     let mut unavailable = None;
-    let partitions: BTreeSet<_> = partitions.iter().collect();
+    let partitions: BTreeSet<_> = partitions.iter().collect_tree();
     for partition in &topic.partitions {
         let partition_index = partition.partition_index;
         if !partitions.contains(&partition_index) {

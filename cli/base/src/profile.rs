@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use millrace_client::Properties;
 use millrace_client::profile::SERVERS;
+use millrace_collections::CollectTree as _;
 use millrace_text::redact;
 use serde_json::{Value, json};
 use store::{SavedProfile, Store};
@@ -155,7 +156,7 @@ fn describe(store: &Store, name: &str) -> Result<Value, CliError> {
     // A misspelled name or a broken line could reveal a secret.
     properties.remove_unsupported(&REPLACED).iter().for_each(|text| output::warn(text));
     let shown = properties.pairs().map(|(key, value)| (key, redact::setting(key, value)));
-    let shown: BTreeMap<_, _> = shown.chain([(SERVERS, addresses.0.join(","))]).collect();
+    let shown: BTreeMap<_, _> = shown.chain([(SERVERS, addresses.0.join(","))]).collect_tree();
     Ok(json!({ "name": name, "path": store.path(name)?.to_string_lossy(), "properties": shown }))
 }
 

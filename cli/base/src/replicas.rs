@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::metadata::MetadataResponseTopic;
 
 use crate::cluster::{Cluster, node_of};
@@ -12,7 +13,7 @@ const RECOMMENDED_REPLICAS: usize = 3;
 
 /// Warns that the broker's default gave a new topic one replica, if the cluster could hold more.
 pub fn warn_of_single_replica(cluster: &Cluster, name: &str) {
-    let nodes: BTreeSet<_> = cluster.brokers().keys().copied().map(node_of).collect();
+    let nodes: BTreeSet<_> = cluster.brokers().keys().copied().map(node_of).collect_tree();
     let factor = nodes.len().min(RECOMMENDED_REPLICAS);
     if factor <= 1 {
         return;

@@ -24,6 +24,7 @@ use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::isolation::Isolation;
 use millrace_cli_base::start::Start;
+use millrace_collections::SharedSort as _;
 use millrace_text::pattern::{DEFAULT_COMPILED_BYTES_MAX, compile_anchored};
 use millrace_uring::sys::{block_stop_signals, wait_stop_signal};
 use order::OrderWarning;
@@ -133,7 +134,7 @@ impl Consume {
                     .hint("a pattern must match the whole name, as 'logs.*' does"));
             }
         }
-        self.topics.sort();
+        self.topics.sort_shared();
         self.topics.dedup();
 
         if let Some(group) = &self.share {

@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::Mono;
 use millrace_replication::Image;
 use millrace_wire::{PartitionId, Uuid};
@@ -186,7 +187,7 @@ impl ConsumerGroup {
     fn replay_regex(&mut self, regex: &str, value: Option<&RegexValue>) {
         match value {
             Some(value) => {
-                self.regexes.insert(regex.to_owned(), value.topics.iter().cloned().collect());
+                self.regexes.insert(regex.to_owned(), value.topics.iter().cloned().collect_tree());
             }
             None => {
                 self.regexes.remove(regex);
@@ -295,7 +296,7 @@ impl ConsumerGroup {
     /// Returns the ids of the existing topics that a member subscribes to.
     pub(crate) fn subscribed_ids(&self, member: &ConsumerMember, image: &Image) -> BTreeSet<Uuid> {
         let names = self.subscribed_names(member);
-        names.filter_map(|name| image.topic(name)).map(|topic| topic.id).collect()
+        names.filter_map(|name| image.topic(name)).map(|topic| topic.id).collect_tree()
     }
 
     /// Hashes the members' subscribed topics. The hash changes when one is created, deleted or gets
@@ -306,7 +307,7 @@ impl ConsumerGroup {
         image: &Image,
     ) -> i64 {
         let names: BTreeSet<&str> =
-            members.flat_map(|member| self.subscribed_names(member)).collect();
+            members.flat_map(|member| self.subscribed_names(member)).collect_tree();
         topics_hash(names.into_iter(), image)
     }
 

@@ -20,6 +20,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now};
 use millrace_net::ErrorCode;
@@ -211,7 +212,7 @@ impl StreamsGroup {
             Ordering::Equal => true,
             Ordering::Greater => false,
             Ordering::Less => {
-                let held: tasks::Tasks<'_> = current.held().collect();
+                let held: tasks::Tasks<'_> = current.held().collect_tree();
                 request.topics.iter().all(|topic| {
                     let subtopology = self.reader_of(&topic.name);
                     let since = |index| held.get(&(Role::Active, (subtopology?, index)));

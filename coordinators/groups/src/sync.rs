@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_net::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
@@ -81,7 +82,7 @@ impl Group {
             .assignments
             .iter()
             .filter_map(|entry| Some((self.number_of(&entry.member_id)?, entry.assignment.clone())))
-            .collect();
+            .collect_tree();
 
         let record = self.record(Some(&assignments));
         let continuation = Continuation::Sync {
@@ -103,7 +104,7 @@ impl Group {
             return;
         }
 
-        let mut assignments: BTreeMap<MemberNumber, Bytes> = assignments.into_iter().collect();
+        let mut assignments: BTreeMap<MemberNumber, Bytes> = assignments.into_iter().collect_tree();
         for (number, member) in &mut self.members {
             // A member that is not listed loses its previous assignment.
             member.assignment = assignments.remove(number).unwrap_or_default();

@@ -37,14 +37,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use confirm::Unconfirmed;
+use end::EndAction;
+use init::{INIT_WAIT_MS, InitRequest};
+use millrace_collections::CollectTree as _;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
 use millrace_net::ErrorCode;
 use millrace_wire::{Reader, TopicPartition, WireError, Writer};
-
-use confirm::Unconfirmed;
-use end::EndAction;
-use init::{INIT_WAIT_MS, InitRequest};
 use records::transaction_log_key::TransactionLogKey;
 use records::transaction_log_value::TransactionLogValue;
 pub use request::{Decision, Producer, Protocol, TxnDescription, TxnRequest, TxnResponse};
@@ -631,7 +631,7 @@ impl TxnCoordinator {
                 .iter()
                 .map(|index| (TopicPartition::new(topic.topic.clone(), *index), is_in_flight))
         });
-        txn.unmarked = partitions.collect();
+        txn.unmarked = partitions.collect_tree();
         self.send_markers(id);
     }
 

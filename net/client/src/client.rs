@@ -5,6 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use backon::{BlockingRetryable as _, ConstantBuilder};
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::api_versions::ApiVersionsRequest;
 use millrace_net::messages::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use millrace_net::messages::describe_quorum::{
@@ -255,7 +256,7 @@ fn negotiate(connection: &mut Connection) -> Result<Versions, Error> {
 
     let ranges =
         response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
-    Ok(Versions { address: connection.address().to_owned(), ranges: ranges.collect() })
+    Ok(Versions { address: connection.address().to_owned(), ranges: ranges.collect_tree() })
 }
 
 #[cfg(test)]

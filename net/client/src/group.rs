@@ -7,6 +7,7 @@ mod assignor;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::heartbeat::HeartbeatRequest;
 use millrace_net::messages::join_group::{
@@ -150,10 +151,12 @@ impl GroupMember {
             .members
             .iter()
             .map(|member| (member.member_id.as_str(), parse(&member.metadata)))
-            .collect();
+            .collect_tree();
 
-        self.assigned_counts =
-            partition_counts(client, members.values().flat_map(|member| &member.topics).collect())?;
+        self.assigned_counts = partition_counts(
+            client,
+            members.values().flat_map(|member| &member.topics).collect_tree(),
+        )?;
         for (topic, count) in &mut self.assigned_counts {
             *count = minimum_counts.get(topic).copied().unwrap_or(0).max(*count);
         }
@@ -170,7 +173,8 @@ impl GroupMember {
 
     /// Whether this member leads the group and must rejoin, because a partition count has changed.
     pub fn is_assignment_outdated(&self, client: &mut Client) -> Result<bool, Error> {
-        Ok(partition_counts(client, self.assigned_counts.keys().collect())? != self.assigned_counts)
+        Ok(partition_counts(client, self.assigned_counts.keys().collect_tree())?
+            != self.assigned_counts)
     }
 
     /// Renews the session. The error `REBALANCE_IN_PROGRESS` requests a commit and another [`Self::join`].

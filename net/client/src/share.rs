@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_net::ErrorCode;
 use millrace_net::messages::share_acknowledge::{
     self, AcknowledgePartition, AcknowledgeTopic, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
@@ -17,8 +18,7 @@ use millrace_net::messages::share_fetch::{
 use millrace_net::messages::share_group_heartbeat::{
     ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
-use millrace_net::share_fetch::Acknowledgement;
-use millrace_net::share_fetch::{CLOSING_EPOCH, OPENING_EPOCH, next_epoch};
+use millrace_net::share_fetch::{Acknowledgement, CLOSING_EPOCH, OPENING_EPOCH, next_epoch};
 use millrace_wire::{PartitionId, Uuid};
 
 fn error_of(code: i16) -> Option<ErrorCode> {
@@ -166,7 +166,7 @@ impl ShareSession {
 
     /// Sets the partitions to fetch from.
     pub fn assign(&mut self, partitions: impl IntoIterator<Item = PartitionId>) {
-        self.assigned = partitions.into_iter().collect();
+        self.assigned = partitions.into_iter().collect_tree();
     }
 
     /// Queues an acknowledgement for the next request. It is dropped if the session has ended.
@@ -209,7 +209,7 @@ impl ShareSession {
 
         for (key, mut batches) in std::mem::take(&mut self.queued) {
             let PartitionId { topic: topic_id, index: partition_index } = key;
-            batches.sort_by_key(|batch| batch.first_offset);
+            batches.sort_shared_by_key(|batch| batch.first_offset);
             // `on_acknowledge` counts this many offsets as confirmed if the partition succeeds.
             self.unconfirmed.insert(
                 key,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::BrokerId;
 use millrace_replication::placement::{Availability, is_nearly_full};
 
@@ -99,7 +100,7 @@ impl Cluster {
         let traffic = self.estimate(|partition| partition.traffic);
 
         let mut loads: BTreeMap<_, _> =
-            self.nodes.iter().map(|node| (node.id, Load::default())).collect();
+            self.nodes.iter().map(|node| (node.id, Load::default())).collect_tree();
         for (index, partition) in self.partitions.iter().enumerate() {
             for (position, id) in partition.replicas.iter().enumerate() {
                 let load = loads.entry(*id).or_default();

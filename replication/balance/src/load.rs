@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_wire::{PartitionId, Reader, Uuid, Writer};
 
 /// The first byte of a report. A report with another version counts as missing.
@@ -87,7 +88,7 @@ impl LoadReport {
             let load = ReplicaLoad { bytes: read_number(reader)?, traffic: read_number(reader)? };
             replicas.push((id, load));
         }
-        Some(Self { disks, replicas: replicas.into_iter().collect() })
+        Some(Self { disks, replicas: replicas.into_iter().collect_tree() })
     }
 }
 

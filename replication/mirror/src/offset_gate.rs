@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_wire::TopicPartition;
 
 use crate::protocol::{Ends, Health};
@@ -162,7 +163,7 @@ impl<T> OffsetGate<T> {
         self.wait_warning = None;
         if !snapshot.groups.is_empty() {
             self.waited_ms = Some(0);
-            self.overtaken = snapshot.source_ends.into_keys().collect();
+            self.overtaken = snapshot.source_ends.into_keys().collect_tree();
         }
         snapshot.groups
     }

@@ -9,6 +9,7 @@
 //!    up.
 //! 3. It appends the new set, and responds when the record is committed.
 
+use millrace_collections::SharedSort as _;
 use millrace_io::Mono;
 use millrace_replication::control::Voter;
 
@@ -77,7 +78,7 @@ impl Quorum {
 
     /// Appends a new voter set, and responds when it is appended or committed, as `ack` selects.
     fn append_voters(&mut self, now: Mono, ticket: u64, ack: Ack, mut voters: Vec<Voter>) {
-        voters.sort_by_key(|voter| voter.id);
+        voters.sort_shared_by_key(|voter| voter.id);
         let end = self.append_controls(now, vec![Control::Voters(voters)]);
 
         let ticket = match ack {
@@ -242,7 +243,7 @@ impl Quorum {
                 _ => return Err(Fault::UnsupportedVersion),
             }
         }
-        voters.sort_by_key(|voter| voter.id);
+        voters.sort_shared_by_key(|voter| voter.id);
 
         // Voter keys include the directory id from now on, so move each voter's progress to its new
         // key.

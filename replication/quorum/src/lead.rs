@@ -8,6 +8,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use millrace_collections::SharedSort as _;
 use millrace_io::Mono;
 use millrace_replication::BrokerId;
 use millrace_replication::control::Voter;
@@ -85,7 +86,7 @@ impl Quorum {
         if voters.kraft_version > 0 && (is_changed || self.voters.is_unwritten()) {
             let mut all = voters.without(self.me.id);
             all.push(self.config.own.clone());
-            all.sort_by_key(|voter| voter.id);
+            all.sort_shared_by_key(|voter| voter.id);
             controls.push(Control::KraftVersion(voters.kraft_version));
             controls.push(Control::Voters(all));
         }
@@ -427,7 +428,7 @@ impl Quorum {
             |voter: &Voter| leading.replicas.get(&key_of(voter)).map_or(0, |progress| progress.end);
         let mut other_voters: Vec<(i64, VoterKey)> =
             self.other_voters().map(|voter| (end(voter), key_of(voter))).collect();
-        other_voters.sort_by_key(|(end, key)| (std::cmp::Reverse(*end), *key));
+        other_voters.sort_shared_by_key(|(end, key)| (std::cmp::Reverse(*end), *key));
         other_voters.into_iter().map(|(_, key)| key).collect()
     }
 

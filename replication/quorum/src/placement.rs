@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::BrokerId;
 
 use crate::VOTERS_MAX;
@@ -70,7 +71,7 @@ pub struct Plan {
 pub fn plan(nodes: &[Node<'_>]) -> Option<Plan> {
     let target = choose(nodes, VOTERS_MAX).or_else(|| choose(nodes, VOTERS_MIN))?;
     let current: Vec<_> = nodes.iter().copied().filter(Node::votes).collect();
-    let ids = |nodes: &[Node<'_>]| nodes.iter().map(|node| node.id).collect::<BTreeSet<_>>();
+    let ids = |nodes: &[Node<'_>]| nodes.iter().map(|node| node.id).collect_tree::<BTreeSet<_>>();
     if current.len() >= target.len() && survives_any_rack(&current) {
         return Some(Plan { voters: ids(&current), step: None });
     }

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_engine::{BatchIter, BatchView, MetaProperties};
 use millrace_io::WallMs;
 use millrace_replication::control::{self, Voter};
@@ -173,7 +174,7 @@ fn lost_brokers(
         return Err(RecoverError::SurvivorIsLost(me));
     }
 
-    let mut lost: BTreeSet<_> = named.iter().copied().collect();
+    let mut lost: BTreeSet<_> = named.iter().copied().collect_tree();
     if lost.is_empty() {
         lost.extend(voters(image).iter().map(|voter| voter.id));
     }

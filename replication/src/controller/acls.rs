@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::SharedSort as _;
+
 use super::{Refusal, RefusalKind};
 use crate::image::{AccessControlEntry, Image};
 use crate::principal::Principal;
@@ -68,7 +70,7 @@ impl AclFilter {
             }
             Some(_) | None => image.acls().collect(),
         };
-        candidates.sort_by_key(|entry| entry.id);
+        candidates.sort_shared_by_key(|entry| entry.id);
         candidates.into_iter().filter(|entry| self.matches(entry))
     }
 

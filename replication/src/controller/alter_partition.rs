@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_wire::{PartitionId, Uuid};
 
 use super::cluster_state::ClusterState;
@@ -134,7 +135,7 @@ fn check_state(partition: &Partition, broker: BrokerId, change: &IsrChange) -> R
 /// Checks that the requested ISR is valid and that all its members are eligible.
 fn check_isr(image: &Image, partition: &Partition, change: &IsrChange) -> Result<(), Refusal> {
     let invalid = |message: &str| refuse(RefusalKind::InvalidRequest, message);
-    let members: BTreeSet<BrokerId> = change.isr.iter().map(|(id, _)| *id).collect();
+    let members: BTreeSet<BrokerId> = change.isr.iter().map(|(id, _)| *id).collect_tree();
     if members.len() < change.isr.len() || !members.iter().all(|id| partition.replicas.contains(id))
     {
         return invalid("the ISR contains a duplicate or a broker that is not a replica");

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_wire::PartitionId;
 
 use super::METADATA_VERSION;
@@ -109,7 +110,7 @@ impl ClusterState {
         let Partition { replicas, isr, eligible_leader_replicas: elr, leader, .. } = partition;
         let are_replicas = |ids: &[BrokerId]| ids.iter().all(|id| replicas.contains(id));
         let are_distinct =
-            |ids: &[BrokerId]| ids.iter().collect::<BTreeSet<_>>().len() == ids.len();
+            |ids: &[BrokerId]| ids.iter().collect_tree::<BTreeSet<_>>().len() == ids.len();
 
         assert!(!replicas.is_empty() && are_distinct(replicas), "replicas: {partition:?}");
         assert!(

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_properties::split_list;
 
 use super::features::{ELR_VERSION, MIN_ISR};
@@ -190,7 +191,7 @@ pub(super) fn clear_eligible_leaders(image: &Image, records: &[Record]) -> Vec<R
     let topics: Vec<_> = if is_for_all {
         image.topics().collect()
     } else {
-        let names: BTreeSet<_> = changed.iter().map(|record| &record.resource_name).collect();
+        let names: BTreeSet<_> = changed.iter().map(|record| &record.resource_name).collect_tree();
         names.into_iter().filter_map(|name| image.topic(name)).collect()
     };
 

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
+
 use super::{Mode, Refusal, RefusalKind};
 use crate::image::{FeatureRange, Image};
 use crate::record::{ConfigRecord, FeatureLevelRecord, Record};
@@ -213,7 +215,7 @@ pub fn update_features(
     mode: Mode,
 ) -> Result<FeatureDecision, Refusal> {
     let by_name: BTreeMap<&str, &FeatureUpdate> =
-        updates.iter().map(|update| (update.name.as_str(), update)).collect();
+        updates.iter().map(|update| (update.name.as_str(), update)).collect_tree();
     let metadata_version = by_name
         .get(METADATA_VERSION)
         .map_or_else(|| image.feature_level(METADATA_VERSION), |update| update.level);

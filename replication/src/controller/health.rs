@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_wire::PartitionId;
 
 use super::cluster_state::ClusterState;
@@ -102,7 +103,7 @@ impl ClusterState {
     /// Returns the log directories that are nearly full. Apache Kafka and earlier versions report none.
     pub fn full_dirs(&self) -> FullDirs {
         let reports = self.health.keys().filter_map(|broker| self.health_of(*broker));
-        reports.flat_map(|report| &report.full_dirs).copied().collect()
+        reports.flat_map(|report| &report.full_dirs).copied().collect_tree()
     }
 
     /// Whether the broker's last report declares it sick.

@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use millrace_collections::CollectTree as _;
+
 use super::{Decision, Mode, Refusal, RefusalKind, count_occurrences};
 use crate::image::{Image, QuotaEntity};
 use crate::record::{ClientQuotaRecord, EntityField, Record};
@@ -51,7 +53,8 @@ pub struct AlterQuota {
 
 /// Handles AlterClientQuotas. Each entity succeeds or fails independently.
 pub fn alter_client_quotas(image: &Image, requests: &[AlterQuota], mode: Mode) -> Decision<()> {
-    let entity_of = |request: &AlterQuota| request.entity.iter().cloned().collect::<QuotaEntity>();
+    let entity_of =
+        |request: &AlterQuota| request.entity.iter().cloned().collect_tree::<QuotaEntity>();
     let counts = count_occurrences(requests.iter().map(entity_of));
 
     let mut decision = Decision::with_capacity(requests.len());

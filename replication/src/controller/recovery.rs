@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_wire::PartitionId;
 
 use super::cluster_state::ClusterState;
@@ -133,7 +134,7 @@ impl ClusterState {
     ) -> Option<BrokerId> {
         let mut logs = self.reported(topic, partition, condition);
         // The last leader sorts first, and the others follow by last epoch and end offset.
-        logs.sort_by_key(|(id, log)| (last_leader(partition) != Some(*id), log.position()));
+        logs.sort_shared_by_key(|(id, log)| (last_leader(partition) != Some(*id), log.position()));
         let last = logs.first().copied().filter(|(id, _)| last_leader(partition) == Some(*id));
 
         let best = logs.into_iter().reduce(|best @ (_, best_log), next @ (_, next_log)| {
@@ -160,7 +161,7 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
     // A partition that has a leader again is no longer suspect.
     if !state.reports.suspect.is_empty() {
         let is_suspect = |key: &PartitionId| state.reports.suspect.contains(key);
-        state.reports.suspect = state.replicas.leaderless().filter(is_suspect).collect();
+        state.reports.suspect = state.replicas.leaderless().filter(is_suspect).collect_tree();
     }
 
     // An election's timeout runs only while the partition's last leader is back.
@@ -171,7 +172,7 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
             .is_some_and(|(_, partition)| returned_leader(state, partition).is_some())
     };
     state.reports.waiting_since =
-        state.replicas.leaderless().filter(is_waiting).map(since).collect();
+        state.replicas.leaderless().filter(is_waiting).map(since).collect_tree();
 
     let Reports { by_partition, waiting_since, .. } = &state.reports;
     let unreported = waiting_since.keys().filter(|key| !by_partition.contains_key(key));

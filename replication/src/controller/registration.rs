@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
+
 use super::cluster_state::ClusterState;
 use super::directories::{CORDONED_SINCE, DIRECTORIES_SINCE};
 use super::features::{
@@ -118,7 +120,7 @@ fn check_directories(image: &Image, broker: &BrokerRegistrationRequest) -> Resul
     }
 
     let refuse = |message: String| Err(Refusal::new(RefusalKind::InvalidRegistration, message));
-    let ids: BTreeSet<_> = broker.log_dirs.iter().copied().collect();
+    let ids: BTreeSet<_> = broker.log_dirs.iter().copied().collect_tree();
     // This broker only reserves its id.
     if ids.is_empty() && broker.endpoints.is_empty() {
         return Ok(());

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use millrace_collections::CollectTree as _;
+
 use super::{Refusal, RefusalKind};
 use crate::Principal;
 use crate::image::Image;
@@ -91,7 +93,7 @@ fn remove_orphaned_tokens(image: &Image, changes: &[Record]) -> Vec<Record> {
         .iter()
         .filter(|(user, _)| !keeps_credential(user))
         .map(|(user, _)| Principal::user(user).as_str().to_owned())
-        .collect();
+        .collect_tree();
 
     let tokens = image.delegation_tokens().filter(|token| owners.contains(&token.owner));
     tokens

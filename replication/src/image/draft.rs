@@ -1,9 +1,9 @@
 //! Builds a new image by replaying records into a draft. This is the only way to change an image.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_wire::{PartitionId, Uuid};
 
 use super::delta::{ImageDelta, Touched};
@@ -374,7 +374,7 @@ impl ImageDraft {
             .entity
             .iter()
             .map(|part| (part.entity_type.clone(), part.entity_name.clone()))
-            .collect();
+            .collect_tree();
         self.touched.quotas.insert(entity.clone());
 
         let value = if record.remove { None } else { Some(record.value) };

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::SharedSort as _;
+
 use super::{Availability, Node, assumed_racks};
 use crate::random::Random;
 use crate::types::BrokerId;
@@ -59,7 +61,7 @@ impl Totals {
 impl Placer {
     /// Creates a placer for nodes with distinct ids.
     pub fn new(mut nodes: Vec<Node>) -> Self {
-        nodes.sort_by_key(|node| node.id);
+        nodes.sort_shared_by_key(|node| node.id);
         let order = (0..nodes.len())
             .filter(|index| nodes[*index].availability != Availability::Closed)
             .collect();

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::{Log, Offset};
 use millrace_io::{Mono, StoreErrorKind};
 use millrace_wire::PartitionId;
@@ -76,7 +77,7 @@ impl Audit {
     pub(super) fn on_damaged(&mut self, entries: &[Entry]) {
         self.damaged = entries.iter().map(|entry| entry.id).collect();
         let unreadable = entries.iter().filter(|entry| !entry.is_lost());
-        self.suspects = unreadable.map(|entry| entry.end.plus(-1)).collect();
+        self.suspects = unreadable.map(|entry| entry.end.plus(-1)).collect_tree();
     }
 
     /// Returns the start of the first damaged entry that the log still has, and can upload again.
@@ -116,7 +117,7 @@ impl Audit {
 
     /// Replaces the findings by those of a check, and reports the first unreadable offset.
     pub(super) fn on_report(&mut self, env: &mut Env, key: PartitionId, report: Report) {
-        self.suspects = report.unreadable.iter().map(|suspect| suspect.offset).collect();
+        self.suspects = report.unreadable.iter().map(|suspect| suspect.offset).collect_tree();
         let damaged = report.unreadable.iter().filter(|suspect| suspect.error.is_damage());
         self.damaged = damaged.map(|suspect| suspect.entry).collect();
 

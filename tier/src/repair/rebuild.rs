@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 
+use millrace_collections::SharedSort as _;
 use millrace_engine::{EpochEntry, Offset};
 
 use super::salvage::intact_batches;
@@ -17,7 +18,7 @@ pub(super) async fn manifest(io: &Io, prefix: Prefix, keys: &[String]) -> Result
     let mut objects: Vec<_> =
         keys.iter().filter_map(|key| Some((ObjectId::of_key(key)?, key))).collect();
     // Of the objects with one base offset, the newest comes first and is preferred.
-    objects.sort_by_key(|(id, _)| (id.base, Reverse(id.sequence)));
+    objects.sort_shared_by_key(|(id, _)| (id.base, Reverse(id.sequence)));
 
     let mut manifest = Manifest { writer: Manifest::UNKNOWN_WRITER, ..Manifest::absent(prefix) };
     // Commits without an object leave no trace, so the lost manifest had a higher number.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 
+use millrace_collections::SharedSort as _;
 use millrace_engine::Offset;
 use millrace_io::WallMs;
 use millrace_replication::controller::tier::DISCARDED_COMMITS;
@@ -82,7 +83,7 @@ impl<'a> Reports<'a> {
         }
 
         // A later report overwrites the ends of an earlier one.
-        listed.sort_by_key(|(shard, _)| shards[*shard].1.map(|report| report.written_at));
+        listed.sort_shared_by_key(|(shard, _)| shards[*shard].1.map(|report| report.written_at));
         let mut ends = BTreeMap::new();
         for (shard, shard_ends) in listed {
             ends.extend(shard_ends.into_iter().map(|(prefix, end)| (prefix, (end, shard))));
@@ -117,7 +118,7 @@ impl<'a> Reports<'a> {
         let mut periods: Vec<_> =
             reports.map(|report| report.doubtful.start..report.doubtful.end).collect();
         periods.retain(|period| !period.is_empty());
-        periods.sort_by_key(|period| period.start);
+        periods.sort_shared_by_key(|period| period.start);
 
         for period in periods {
             match discarded.0.last_mut().filter(|last| last.contains(&period.start)) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::WallMs;
 use millrace_replication::controller::tier::{DISCARDED_COMMITS, REHEARSAL, SUPERSEDED};
 use millrace_replication::placement::DRAINED_NODES;
@@ -25,7 +26,7 @@ pub(super) fn image(plan: &Plan, partitions: &[Restored], now: WallMs) -> Arc<Im
     let epochs: BTreeMap<_, _> = partitions
         .iter()
         .map(|restored| (restored.manifest.prefix.partition, restored.leader_epoch))
-        .collect();
+        .collect_tree();
     let has_topic = |name: &str| {
         image.topic(name).is_some_and(|topic| epochs.contains_key(&PartitionId::new(topic.id, 0)))
     };

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use millrace_collections::CollectTree as _;
 use millrace_io::WallMs;
 use millrace_replication::BrokerId;
 
@@ -142,7 +143,7 @@ impl Plan {
     /// Adds the findings of the partitions that were surveyed again.
     pub(super) fn add_findings(&mut self) {
         let mut findings: BTreeSet<&String> =
-            self.partitions.iter().flat_map(|survey| &survey.findings).collect();
+            self.partitions.iter().flat_map(|survey| &survey.findings).collect_tree();
         for warning in &self.warnings {
             findings.remove(warning);
         }

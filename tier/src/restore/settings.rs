@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::WallMs;
 use millrace_properties::split_list;
 use millrace_replication::image::{Overrides, Topic};
@@ -103,8 +104,10 @@ impl<'a> BrokerDefaults<'a> {
         surveys: &[Survey],
         warnings: &mut Vec<String>,
     ) -> Overrides {
-        let replicas: BTreeSet<BrokerId> =
-            topic.partitions().flat_map(|partition| partition.replicas.iter().copied()).collect();
+        let replicas: BTreeSet<BrokerId> = topic
+            .partitions()
+            .flat_map(|partition| partition.replicas.iter().copied())
+            .collect_tree();
         let mut settings = Overrides::new();
         let mut is_known = false;
         for (id, defaults) in self.by_broker.iter().filter(|(id, _)| replicas.contains(id)) {
@@ -121,7 +124,7 @@ impl<'a> BrokerDefaults<'a> {
         let cluster_wide = DELETING
             .iter()
             .filter_map(|(name, _)| Some(((*name).to_owned(), self.cluster_value(name)?.clone())));
-        merge(&mut settings, &cluster_wide.collect());
+        merge(&mut settings, &cluster_wide.collect_tree());
 
         let is_tiered = surveys[0].manifest.prefix.tier.is_some();
         if is_tiered && let Some(policy) = settings.get_mut(POLICY) {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::{BatchIter, EpochEntry, Offset};
 
 use crate::format::{Entry, INDEX, Manifest, ObjectId, PAGE, PROVISIONAL, Page, Prefix};
@@ -56,7 +57,7 @@ impl Survey {
         for attempt in 0..super::REREADS_MAX {
             let previous = survey.manifest.version.take();
             survey.manifest = load_existing(io, prefix).await?;
-            keys = io.list(&prefix.to_string()).await?.into_iter().collect();
+            keys = io.list(&prefix.to_string()).await?.into_iter().collect_tree();
             remove_damaged_end(io, &survey.manifest, &mut keys).await?;
             if is_consistent(&survey.manifest, &keys) {
                 return Ok(survey);

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::{BrokerId, Image};
 use millrace_shard::metrics::group_lag::{GroupLags, lag};
 use millrace_status::rules;
@@ -58,7 +59,7 @@ pub(super) fn of_own_groups(sources: &MetricSources) -> Vec<Arc<GroupLags>> {
     let offsets =
         shard_lags.iter().flat_map(|lags| &lags.groups).flat_map(|group| &group.report.offsets);
     let leaders: BTreeSet<_> =
-        offsets.filter_map(|(topic, index, _)| Some(remote(topic, *index)?.leader)).collect();
+        offsets.filter_map(|(topic, index, _)| Some(remote(topic, *index)?.leader)).collect_tree();
     if leaders.is_empty() {
         return shard_lags;
     }

@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
+use millrace_collections::SharedSort as _;
 use millrace_host::{Host, Process};
 use millrace_host_checks::{Finding, Grade, check_here};
 use millrace_shard::metrics::topics::totals;
@@ -32,7 +33,7 @@ const TOPICS_MAX: usize = 20;
 /// Renders `/topics`: the busiest topics, then the largest, counting their replicas on this node.
 pub(super) fn topics(sources: &MetricSources) -> String {
     let mut topics = totals(&sources.counters());
-    topics.sort_by_key(|(_, totals)| Reverse((totals.records_per_s, totals.bytes)));
+    topics.sort_shared_by_key(|(_, totals)| Reverse((totals.records_per_s, totals.bytes)));
 
     let rows = topics.iter().take(TOPICS_MAX).map(|(topic, totals)| {
         json!({

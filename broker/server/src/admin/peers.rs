@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use millrace_client::{Client, Connection, Error};
+use millrace_collections::CollectTree as _;
 use millrace_config::{View, drill};
 use millrace_net::messages::node_status::NodeStatusRequest;
 use millrace_replication::BrokerId;
@@ -116,7 +117,7 @@ impl Peers {
             .changed
             .wait_timeout_while(peers, WAIT, |peers| peers.values().any(Peer::is_awaited));
         let (mut peers, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        nodes.iter().map(|id| (*id, peers.entry(*id).or_default().outcome())).collect()
+        nodes.iter().map(|id| (*id, peers.entry(*id).or_default().outcome())).collect_tree()
     }
 
     /// Requests a node's report on a new thread. If that cannot start, the next request tries again.

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use millrace_collections::SharedSort as _;
 use millrace_config::setting;
 use millrace_shard::metrics::cluster::ClusterView;
 use millrace_shard::metrics::counters::Counters;
@@ -265,7 +266,9 @@ pub(super) fn write(out: &mut Exposition, sources: &MetricSources) {
         topic_config::view(setup, &view.image).int(setting!("millrace.topic.metrics.max")) as usize;
     let mut topics = totals(&sources.counters());
     let topics_left_out = topics.len().saturating_sub(limit);
-    topics.sort_by_key(|(_, totals)| Reverse(totals.bytes + totals.bytes_in + totals.bytes_out));
+    topics.sort_shared_by_key(|(_, totals)| {
+        Reverse(totals.bytes + totals.bytes_in + totals.bytes_out)
+    });
     topics.truncate(limit);
 
     let scrape = Scrape { sources, setup, view, dirs, topics, topics_left_out };

@@ -1,5 +1,6 @@
 //! Renders `/slowest`: the slowest requests of all shards, as JSON.
 
+use millrace_collections::SharedSort as _;
 use millrace_io::Mono;
 use millrace_shard::metrics::slowest::SlowRequest;
 use millrace_text::escapes::printable_json;
@@ -10,7 +11,7 @@ use super::MetricSources;
 pub(super) fn json(sources: &MetricSources, now: Mono) -> String {
     let shards = sources.shards.iter().filter_map(|shard| shard.get());
     let mut requests: Vec<SlowRequest> = shards.flat_map(|shard| shard.slowest.all(now)).collect();
-    requests.sort_by_key(|request| std::cmp::Reverse(request.total_ns()));
+    requests.sort_shared_by_key(|request| std::cmp::Reverse(request.total_ns()));
 
     let lines = requests.iter().map(|request| {
         let object = serde_json::json!({

@@ -5,6 +5,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+use millrace_collections::SharedSort as _;
 use millrace_config::Loaded;
 use millrace_engine::validate::DECOMPRESSED_BYTES_MAX;
 use millrace_host::{Host, Topology};
@@ -84,7 +85,7 @@ impl PinnedCpus {
 
         let shards = usize::from(shards);
         let mut claims: Vec<_> = candidates.iter().filter_map(claim).take(shards).collect();
-        claims.sort_by_key(|(cpu, _)| *cpu);
+        claims.sort_shared_by_key(|(cpu, _)| *cpu);
         if claims.len() == shards { Self { claims } } else { Self::default() }
     }
 

@@ -18,6 +18,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use millrace_client::Security;
+use millrace_collections::CollectTree as _;
 use millrace_config::{BrokerConfig, PeerConfig, Statics, shared_defaults};
 use millrace_replication::Image;
 use millrace_shard::listener_tls::replacement::{NodeUse, ReplacementError, ReplacementRules};
@@ -91,7 +92,7 @@ impl Checker {
     fn check(&self, image: &Image) -> NodeReport {
         let directories = self.directories.start(&self.setup);
         let targets = connections::targets(&self.setup, image);
-        let listeners: BTreeSet<_> = targets.iter().map(|target| &*target.listener).collect();
+        let listeners: BTreeSet<_> = targets.iter().map(|target| &*target.listener).collect_tree();
         let mut findings = self.unloaded_stores();
 
         let stored = self.stored_config(&listeners);
@@ -220,7 +221,7 @@ impl Checker {
     /// Reports the listeners whose files differ from what they have loaded.
     fn unloaded_stores(&self) -> Vec<FindingReport> {
         let changed = self.setup.tls_listeners().filter(|(_, tls)| !has_loaded_files(tls));
-        let names: BTreeSet<_> = changed.map(|(name, _)| name).collect();
+        let names: BTreeSet<_> = changed.map(|(name, _)| name).collect_tree();
 
         let report = |name| finding(Check::CertificateNotLoaded, format!("listener {name}"));
         names.into_iter().map(report).collect()

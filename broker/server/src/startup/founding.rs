@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use millrace_client::{Client, Error, Security, Stragglers, race};
+use millrace_collections::SharedSort as _;
 use millrace_config::membership::{NamedController, bootstrap_server};
 use millrace_config::{BrokerConfig, Listener, Loaded, PeerConfig, View};
 use millrace_logging::target;
@@ -146,7 +147,7 @@ impl JoinList {
         own_address: &(String, u16),
     ) -> Option<Self> {
         let mut entries = entries.to_vec();
-        entries.sort();
+        entries.sort_shared();
         entries.dedup();
 
         let position = entries.iter().position(|entry| entry == own_address).or_else(|| {

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use millrace_collections::SharedSort as _;
 use millrace_io::ShardId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_replication::image::{Partition, Topic};
@@ -144,7 +145,7 @@ impl Owners {
 
         // The delta is in the order of the random topic ids, which must not affect the result.
         let mut created: Vec<_> = delta.created_topics.iter().collect();
-        created.sort_by_key(|topic| &topic.name);
+        created.sort_shared_by_key(|topic| &topic.name);
         for topic in created {
             self.update(topic, topic.partitions(), node);
         }

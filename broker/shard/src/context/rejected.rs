@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_io::Mono;
 use millrace_logging::target;
 use millrace_net::ErrorCode;
@@ -190,7 +191,7 @@ impl RecentRejections {
         let series =
             self.tracked.iter().map(|(key, tracked)| (key.clone(), tracked.series.clone()));
         // If a reader holds the lock right now, the next call publishes them.
-        self.is_changed = !published.publish(Arc::new(series.collect()));
+        self.is_changed = !published.publish(Arc::new(series.collect_tree()));
     }
 
     /// Writes the postponed log lines, and forgets old series.
@@ -198,7 +199,7 @@ impl RecentRejections {
         if let Some(log_limit) = &mut self.log_limit {
             // The series that has waited longest for a line comes first, so that none is starved.
             let mut by_wait: Vec<_> = self.tracked.iter_mut().collect();
-            by_wait.sort_by_key(|(_, tracked)| tracked.next_line_at);
+            by_wait.sort_shared_by_key(|(_, tracked)| tracked.next_line_at);
             for (key, tracked) in by_wait {
                 log_limit.log(now, key, tracked);
             }
@@ -210,7 +211,7 @@ impl RecentRejections {
         // A full table drops its older half, so that a burst of names does not hide later ones.
         if self.tracked.len() >= SERIES_MAX {
             let mut by_age: Vec<_> = std::mem::take(&mut self.tracked).into_iter().collect();
-            by_age.sort_by_key(|(_, tracked)| tracked.series.latest_at);
+            by_age.sort_shared_by_key(|(_, tracked)| tracked.series.latest_at);
             self.tracked.extend(by_age.into_iter().skip(SERIES_MAX / 2));
         }
         self.is_changed |= self.tracked.len() != count;

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::checkpoint_file::{OffsetEntry, read_offsets};
 use millrace_engine::wal::replay::Tail;
 use millrace_engine::{Offset, Opening, OtherReplicas, PartitionCheckpoint, ShardCheckpoint};
@@ -281,7 +282,7 @@ impl StartupState {
     pub(crate) fn is_process_crash(&self) -> bool {
         // There are as many names as entries only if every entry is cached and no name repeats.
         let cached = self.checkpoints.iter().filter(|(_, entry)| entry.is_cached);
-        let names: BTreeSet<&String> = cached.map(|((_, name), _)| name).collect();
+        let names: BTreeSet<&String> = cached.map(|((_, name), _)| name).collect_tree();
         names.len() == self.entries_read
             && self.clean.iter().all(Option::is_none)
             && !self.locations.values().any(|location| matches!(location, Location::New(_)))
@@ -294,7 +295,7 @@ impl StartupState {
 
     /// Returns the shards that have a checkpoint file in any log directory.
     pub(crate) fn checkpointed_shards(&self) -> BTreeSet<u16> {
-        self.checkpoint_files().map(|(_, shard)| shard).collect()
+        self.checkpoint_files().map(|(_, shard)| shard).collect_tree()
     }
 
     /// Returns the log directory and shard of every checkpoint file.

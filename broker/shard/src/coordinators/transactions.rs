@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
 use millrace_io::{Mono, Now, WallMs};
@@ -96,7 +97,7 @@ impl CoordinatorsMut<'_> {
         let open = self.replicas.partitions().iter().filter(|partition| {
             !partition.has_failed() && partition.log.producers().first_undecided_offset().is_some()
         });
-        self.state.transactions.open = open.map(|partition| partition.id).collect();
+        self.state.transactions.open = open.map(|partition| partition.id).collect_tree();
 
         for id in self.state.txns.ids() {
             self.load_transactions(id);

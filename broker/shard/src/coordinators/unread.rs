@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::{DeletedRecords, DeletionCause, LeaderEpoch};
 use millrace_groups::GroupReport;
 use millrace_io::ticket::REQUESTS_MAX;
@@ -74,7 +75,7 @@ impl CoordinatorsMut<'_> {
 
         let offsets = reports.iter().flat_map(|report| &report.offsets);
         let ids = offsets.filter_map(|(topic, index, _)| self.cx.partition_id(topic, *index).ok());
-        let remote: BTreeSet<_> = ids.filter(|id| self.cx.owners.get(*id).is_none()).collect();
+        let remote: BTreeSet<_> = ids.filter(|id| self.cx.owners.get(*id).is_none()).collect_tree();
         self.state.remote_starts.0.retain(|id, _| remote.contains(id));
 
         // Most requests stay available to the coordinators.

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::ShardId;
 use millrace_logging::target;
 use millrace_replication::{BrokerId, directory};
@@ -83,7 +84,8 @@ impl Supervisor<'_> {
         let is_read_only = |dir: &usize| {
             self.cx.disk_space.get(*dir).copied().flatten().is_some_and(|space| space.is_read_only)
         };
-        let avoided: BTreeSet<usize> = self.cx.online_log_dirs().filter(is_read_only).collect();
+        let avoided: BTreeSet<usize> =
+            self.cx.online_log_dirs().filter(is_read_only).collect_tree();
         if avoided == self.lifecycle.avoided || avoided.len() == self.cx.online_log_dirs().count() {
             return;
         }

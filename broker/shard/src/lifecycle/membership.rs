@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use millrace_collections::CollectTree as _;
 use millrace_config::ConfigError;
 use millrace_config::membership::NamedController;
 use millrace_quorum::METADATA_DIRECTORY;
@@ -178,7 +179,7 @@ pub(super) fn check_static_voters(
         return Ok(());
     }
 
-    let stored: BTreeSet<_> = election.known_voters().collect();
+    let stored: BTreeSet<_> = election.known_voters().collect_tree();
     let kept = configured.iter().filter(|voter| stored.contains(&voter.id)).count();
     if !stored.is_empty() && kept <= stored.len() / 2 {
         return Err(MembershipError::VotersDropped(stored));

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_io::task::Io;
 use millrace_logging::target;
 use millrace_replication::{BrokerId, Image};
@@ -110,14 +111,15 @@ impl Supervisor<'_> {
     pub(super) fn resolve_moves(&mut self) -> CommittedMoves {
         let mut replaced = self.remnants(DELETE);
         replaced.retain(|remnant| remnant.unique.is_own());
-        let sources = replaced.iter().map(|remnant| remnant.dir).collect();
+        let sources = replaced.iter().map(|remnant| remnant.dir).collect_tree();
         replaced.retain(|remnant| remnant.replica.is_some());
-        let committed: BTreeSet<MoveId> = replaced.iter().map(|remnant| remnant.unique).collect();
+        let committed: BTreeSet<MoveId> =
+            replaced.iter().map(|remnant| remnant.unique).collect_tree();
 
         let mut promotions = Vec::new();
         let mut futures = self.remnants(FUTURE);
         // Committed copies come first, so that the other copies find the partition's directory.
-        futures.sort_by_key(|remnant| !committed.contains(&remnant.unique));
+        futures.sort_shared_by_key(|remnant| !committed.contains(&remnant.unique));
         for Remnant { dir, name, unique, replica } in futures {
             let Some(replica) = replica else {
                 self.lifecycle.start.on_disk.futures.push((None, dir, name));
@@ -143,7 +145,7 @@ impl Supervisor<'_> {
         }
 
         // The search for strays would remove the `-delete` directories, so it must not see these.
-        let names: BTreeSet<_> = replaced.iter().map(|remnant| &remnant.name).collect();
+        let names: BTreeSet<_> = replaced.iter().map(|remnant| &remnant.name).collect_tree();
         self.lifecycle.start.directories.retain(|(_, name)| !names.contains(name));
         for Remnant { dir, name, replica, .. } in replaced {
             let Some(replica) = replica else { continue };

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::SharedSort as _;
 use millrace_engine::Offset;
 use millrace_engine::checkpoint_file::{
     HIGH_WATERMARK_FILE, LOG_START_FILE, OffsetEntry, RECOVERY_POINT_FILE, write_offsets,
@@ -84,7 +85,7 @@ impl OffsetFile {
                 offset: self.offset(log),
             })
             .collect();
-        entries.sort();
+        entries.sort_shared();
         Bytes::from(write_offsets(entries.iter()))
     }
 }

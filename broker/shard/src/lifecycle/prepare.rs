@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_engine::partition_metadata::CLEAN_SHUTDOWN_FILE;
 use millrace_io::IoErrorKind;
 use millrace_io::task::Io;
@@ -162,5 +163,5 @@ async fn remove_markers(io: &Io, setup: &Setup, dirs: Vec<usize>) -> Result<(), 
     }
 
     // A marker that returned after a power failure would vouch for records that were not synced.
-    sync_dirs(io, setup, dirs.into_iter().collect()).await
+    sync_dirs(io, setup, dirs.into_iter().collect_tree()).await
 }

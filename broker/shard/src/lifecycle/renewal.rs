@@ -20,6 +20,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use millrace_collections::SharedSort as _;
 use millrace_engine::wal::{format, scan};
 use millrace_io::{Completion, IoErrorKind, Op, ShardId, Token};
 use millrace_logging::target;
@@ -86,7 +87,7 @@ impl Supervisor<'_> {
         if on_disk.has_stale_checkpoints(setup.shards) || !on_disk.reassigned.is_empty() {
             let mut dirs: Vec<usize> = on_disk.used_dirs().collect();
             // A version 1 checkpoint covers the logs of all directories, so it is replaced last.
-            dirs.sort_by_key(|dir| on_disk.has_v1_checkpoint(*dir));
+            dirs.sort_shared_by_key(|dir| on_disk.has_v1_checkpoint(*dir));
             for dir in dirs {
                 let path = self.checkpoint_path(dir);
                 self.lifecycle.renewal.steps.push_back((Step::Checkpoint(dir), path));

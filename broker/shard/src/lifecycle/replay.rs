@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::wal::is_wal_name;
 use millrace_engine::wal::replay::Tail;
 use millrace_engine::wal::scan::Scanner;
@@ -79,7 +80,7 @@ impl Supervisor<'_> {
     pub(super) fn record_wal(&mut self, wal: ScannedWal) {
         let ScannedWal { path, file, scanner } = wal;
         self.cx.counters.corruptions.add(u64::from(scanner.damaged_groups));
-        self.lifecycle.renewal.wals.push((path, scanner.entries.keys().copied().collect()));
+        self.lifecycle.renewal.wals.push((path, scanner.entries.keys().copied().collect_tree()));
 
         for (log, entries) in scanner.entries {
             let tail = Tail { file: file.clone(), entries: entries.into() };

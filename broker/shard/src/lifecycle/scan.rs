@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_engine::checkpoint_file::{
     CLEANER_FILE, HIGH_WATERMARK_FILE, LOG_START_FILE, RECOVERY_POINT_FILE,
 };
@@ -160,9 +161,9 @@ impl Scan {
         if let Some(names) = self.on_disk.names.get_mut(dir) {
             let directories = entries.iter().filter(|entry| entry.is_dir);
             self.subdirectories.extend(directories.map(|entry| (dir, entry.name.clone())));
-            *names = entries.iter().map(|entry| entry.name.clone()).collect();
+            *names = entries.iter().map(|entry| entry.name.clone()).collect_tree();
         }
-        self.dirs[dir].names = entries.into_iter().map(|entry| entry.name).collect();
+        self.dirs[dir].names = entries.into_iter().map(|entry| entry.name).collect_tree();
     }
 
     /// Returns the content of an optional file. An unreadable one takes its directory offline.

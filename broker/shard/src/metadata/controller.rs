@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_config::{View, setting};
 use millrace_engine::{
     BatchBuilder, BatchFlags, BatchSpec, DeletionCause, Log, LogEvent, Offset, ProducerRules,
@@ -451,7 +452,7 @@ impl Controller {
 
     fn full_dirs(&self) -> FullDirs {
         let reported = self.brokers.iter().flat_map(|brokers| brokers.state.full_dirs());
-        reported.chain(self.own_full_dirs.iter().copied()).collect()
+        reported.chain(self.own_full_dirs.iter().copied()).collect_tree()
     }
 
     /// Queues a request and processes it if no change is in flight. `charge` identifies the client

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_io::Mono;
 use millrace_logging::target;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Caller, Responder};
@@ -264,7 +265,8 @@ impl MetadataMut<'_> {
             !probes.has_recorded_route(&self.cx.setup, BrokerId(**id), route)
         });
         let callers = callers.map(|(_, (route, _))| route.clone());
-        let mut targets: BTreeMap<_, _> = known.chain(callers).map(|target| (target, -1)).collect();
+        let mut targets: BTreeMap<_, _> =
+            known.chain(callers).map(|target| (target, -1)).collect_tree();
 
         let voters = self.state.quorum_log().map_or(&[][..], |log| &log.quorum().voters().all);
         for voter in voters {
@@ -461,7 +463,7 @@ impl MetadataMut<'_> {
             .replies()
             .filter(|reply| reply.is_admitted)
             .map(|reply| (reply.node_id, reply.process_id))
-            .collect();
+            .collect_tree();
 
         // A first node with Kafka's settings lists itself as a voter before it has a quorum. It would
         // take its disk for a stale copy if a node that has joined it reported that voter.

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::SharedSort as _;
 use millrace_config::{View, setting};
 use millrace_engine::{Durability, Log, LogConfig, ValidatedBatch};
 use millrace_io::ticket::Ticket;
@@ -169,7 +170,7 @@ impl MetadataMut<'_> {
         let servers = self.state.quorum.iter().flat_map(|quorum| &quorum.servers);
         let mut servers: Vec<String> =
             servers.map(|(host, port)| format!("{host}:{port}")).collect();
-        servers.sort();
+        servers.sort_shared();
         servers.dedup();
         info!(
             target: target::QUORUM,

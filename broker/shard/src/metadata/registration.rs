@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_config::{View, setting};
 use millrace_logging::target;
 use millrace_net::messages::assign_replicas_to_dirs::{
@@ -144,7 +145,7 @@ impl MetadataMut<'_> {
 
         // Only the last directory of a partition that was moved several times counts.
         let count = member.own.assigned.len().min(ASSIGNMENTS_MAX);
-        let latest: BTreeMap<_, _> = member.own.assigned.drain(..count).collect();
+        let latest: BTreeMap<_, _> = member.own.assigned.drain(..count).collect_tree();
         member.assigning = latest.into_iter().collect();
 
         let mut directories: Vec<DirectoryData> = Vec::new();

@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_config::{View, drill};
 use millrace_logging::target;
 use millrace_net::messages::api_versions::{ApiVersionsRequest, Responder};
@@ -54,7 +55,7 @@ impl Relocation {
         self.stored = stored
             .brokers()
             .filter_map(|broker| Some((broker.id, route_to(broker.endpoint(listener)?))))
-            .collect();
+            .collect_tree();
     }
 
     pub(super) const fn is_copy(&self) -> bool {
@@ -83,7 +84,7 @@ impl MetadataMut<'_> {
         }
 
         let mut current = self.configured_routes().chain(own_route(self.cx));
-        let recorded: BTreeSet<_> = recorded.into_values().collect();
+        let recorded: BTreeSet<_> = recorded.into_values().collect_tree();
         if current.any(|route| recorded.contains(&route)) { BTreeSet::new() } else { recorded }
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_config::setting;
 use millrace_io::Mono;
 use millrace_logging::target;
@@ -81,7 +82,7 @@ impl MetadataMut<'_> {
         let Some(plan) = self.plan_voters(&quorum) else {
             // While one of three racks is down, a new pair could give another rack the majority.
             let racks: BTreeSet<_> =
-                self.cx.image.brokers().filter_map(|broker| broker.rack.as_deref()).collect();
+                self.cx.image.brokers().filter_map(|broker| broker.rack.as_deref()).collect_tree();
             let may_lack_rack =
                 racks.len() >= VOTERS_MIN && !self.state.voter_placement.lagging.is_empty();
             return count < VOTERS_MIN || count.is_multiple_of(2) || !may_lack_rack;
@@ -149,7 +150,7 @@ impl MetadataMut<'_> {
     fn manual_nodes(&self) -> BTreeSet<BrokerId> {
         let view = topic_config::view(&self.cx.setup, &self.cx.image);
         let ids = view.list(setting!("millrace.quorum.manual.nodes"));
-        ids.iter().filter_map(|id| id.parse().ok().map(BrokerId)).collect()
+        ids.iter().filter_map(|id| id.parse().ok().map(BrokerId)).collect_tree()
     }
 
     /// Describes the quorum, if this node leads it and its voters are placed by rack.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::SharedSort as _;
 use millrace_config::security::unauthenticated_listeners;
 use millrace_mirror::protocol::Stage;
 use millrace_replication::controller::is_internal_topic;
@@ -104,7 +105,7 @@ pub fn of_node(shards: &[&Counters]) -> Vec<FindingReport> {
 
         let mut partitions: Vec<_> =
             affected.remove(check).into_iter().flatten().filter_map(named).collect();
-        partitions.sort_by_key(|partition| is_internal_topic(&partition.topic));
+        partitions.sort_shared_by_key(|partition| is_internal_topic(&partition.topic));
         let finding = FindingReport::new(*check, format!("{text} ({count})"));
         findings.push(FindingReport { partitions, ..finding });
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use millrace_collections::SharedSort as _;
 use millrace_io::Mono;
 use millrace_status::rules::{PRODUCER_IDS_MINUTES, creates_many_producers};
 
@@ -91,7 +92,7 @@ pub(super) fn summaries(shards: &[&Counters]) -> Vec<String> {
 
     let mut ranked: Vec<_> = totals.into_iter().collect();
     ranked.retain(|(_, (count, _))| creates_many_producers(*count));
-    ranked.sort_by_key(|(_, (count, _))| Reverse(*count));
+    ranked.sort_shared_by_key(|(_, (count, _))| Reverse(*count));
 
     let summaries = ranked.iter().take(FINDINGS_MAX).map(|((host, _), (count, client_id))| {
         format!(

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use millrace_collections::SharedSort as _;
 use millrace_io::Mono;
 
 use crate::metrics::counters::Counters;
@@ -84,7 +85,7 @@ pub(super) fn summaries(shards: &[&Counters], kind: RejectionKind) -> Vec<String
 
     let unnamed = rejected.remove(&RejectionKey::default());
     let mut ranked: Vec<_> = rejected.into_iter().collect();
-    ranked.sort_by_key(|(_, series)| Reverse(series.count));
+    ranked.sort_shared_by_key(|(_, series)| Reverse(series.count));
 
     let omitted = ranked.iter().skip(FINDINGS_MAX).map(|(_, series)| series).chain(&unnamed);
     let omitted: u64 = omitted.map(|series| series.count).sum();

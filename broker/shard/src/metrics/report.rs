@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::SharedSort as _;
 use millrace_status::protocol::ReportKind;
 use millrace_status::report::{CommitReport, GroupLagReport, NodeReport, TopicReport};
 
@@ -81,7 +82,7 @@ fn topics(shards: &[&Counters]) -> Vec<TopicReport> {
     }
 
     let reports = by_id.into_iter().map(|(topic_id, TopicShare { mut replicas, sent, .. })| {
-        replicas.sort_by_key(|replica| replica.index);
+        replicas.sort_shared_by_key(|replica| replica.index);
         for (index, rate) in sent {
             if let Ok(position) = replicas.binary_search_by_key(&index, |replica| replica.index) {
                 replicas[position].bytes_out_rate += rate;

@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use millrace_collections::SharedSort as _;
 use millrace_io::Mono;
 use millrace_net::ApiKey;
 
@@ -84,7 +85,7 @@ impl Slowest {
         periods.advance_to(Self::period_of(now));
         let mut requests: Vec<SlowRequest> =
             periods.current.iter().chain(&periods.previous).cloned().collect();
-        requests.sort_by_key(|request| std::cmp::Reverse(request.total_ns()));
+        requests.sort_shared_by_key(|request| std::cmp::Reverse(request.total_ns()));
         requests
     }
 

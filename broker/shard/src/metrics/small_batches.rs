@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use millrace_collections::SharedSort as _;
 use millrace_replication::Image;
 use millrace_status::rules::BatchRates;
 use millrace_wire::Uuid;
@@ -30,7 +31,7 @@ pub(crate) fn topics(setup: &Setup, image: &Image, shards: &[&Counters]) -> Vec<
     }
 
     let mut costly: Vec<_> = by_id.into_iter().filter(|(_, rates)| rates.is_costly()).collect();
-    costly.sort_by_key(|(_, rates)| Reverse(rates.stored_batches));
+    costly.sort_shared_by_key(|(_, rates)| Reverse(rates.stored_batches));
 
     let summaries = costly.iter().filter_map(|(id, rates)| {
         // Small batches take little more space than large ones once their segment is compressed.
@@ -60,7 +61,7 @@ fn clients<'a>(samples: impl Iterator<Item = &'a SenderSample>) -> String {
     }
 
     let mut ranked: Vec<_> = by_id.into_iter().collect();
-    ranked.sort_by_key(|(_, (batches, _))| Reverse(*batches));
+    ranked.sort_shared_by_key(|(_, (batches, _))| Reverse(*batches));
     let named = ranked.iter().map(|(id, (_, hosts))| {
         format!("{id:?} (at {})", first_of(hosts.iter().map(IpAddr::to_string), HOSTS_MAX))
     });

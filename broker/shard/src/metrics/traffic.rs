@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use millrace_collections::SharedSort as _;
 use millrace_wire::{PartitionId, Uuid};
 
 use crate::metrics::counters::Counters;
@@ -55,6 +56,6 @@ pub fn traffic(tally: &TopicTally, sent: &SentRates) -> Vec<Traffic> {
 
     let total = |partition: &Traffic| (partition.bytes_in + partition.bytes_out, partition.records);
     let mut busy: Vec<Traffic> = all.filter(|partition| total(partition) > (0, 0)).collect();
-    busy.sort_by_key(|partition| Reverse(total(partition)));
+    busy.sort_shared_by_key(|partition| Reverse(total(partition)));
     busy
 }

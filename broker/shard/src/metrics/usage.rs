@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_host::{Disk, Host, Process};
 use millrace_status::report::{
     ConnectionUsage, DiskUsage, ShardUsage, ShortageUsage, TopicUsage, UsageReport,
@@ -70,13 +71,15 @@ pub(crate) fn report(setup: &Setup, shards: &[&Counters]) -> UsageReport {
 
 fn connections(shards: &[&Counters]) -> Vec<ConnectionUsage> {
     let receiving: BTreeSet<_> =
-        shards.iter().flat_map(|shard| shard.receiving_from.read().to_vec()).collect();
+        shards.iter().flat_map(|shard| shard.receiving_from.read().to_vec()).collect_tree();
     let receiving: BTreeSet<_> =
-        receiving.iter().map(|peer| (peer.ip().to_canonical(), peer.port())).collect();
+        receiving.iter().map(|peer| (peer.ip().to_canonical(), peer.port())).collect_tree();
 
     let mut active = sys::tcp_connections();
     active.retain(|connection| connection.idle_ms < IDLE_MS);
-    active.sort_by_key(|connection| Reverse(connection.received_bytes + connection.acked_bytes));
+    active.sort_shared_by_key(|connection| {
+        Reverse(connection.received_bytes + connection.acked_bytes)
+    });
 
     let listed = active.iter().take(CONNECTIONS_MAX).map(|connection| {
         let host = connection.peer.ip().to_canonical();
@@ -116,7 +119,7 @@ fn traffic(shards: &[&Counters]) -> Vec<TopicUsage> {
 
     let mut ranked: Vec<_> = by_id.into_iter().collect();
     ranked.retain(|(_, usage)| usage.received_bytes_rate > 0);
-    ranked.sort_by_key(|(_, usage)| Reverse(usage.stored_bytes_rate));
+    ranked.sort_shared_by_key(|(_, usage)| Reverse(usage.stored_bytes_rate));
 
     let view = shards.first().map_or_default(|shard| shard.cluster.read());
     let named = ranked.into_iter().filter_map(|(id, usage)| {

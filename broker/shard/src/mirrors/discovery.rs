@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use millrace_client::error_name;
+use millrace_collections::CollectTree as _;
 use millrace_mirror::protocol::Discovery;
 use millrace_mirror::{Filter, Mirror, MirroredTopic, SourceTopic, visibility};
 use millrace_net::messages::describe_configs::{
@@ -72,7 +73,7 @@ impl Comparison {
         }
 
         self.requested =
-            self.queued.drain(self.queued.len().saturating_sub(TOPICS_MAX)..).collect();
+            self.queued.drain(self.queued.len().saturating_sub(TOPICS_MAX)..).collect_tree();
         let resources = self.requested.keys().map(|name| DescribeConfigsResource {
             resource_type: ResourceType::Topic.id(),
             resource_name: name.clone(),

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use millrace_client::error_name;
+use millrace_collections::CollectTree as _;
 use millrace_groups::{COPIED_EPOCH, GroupRequest, GroupResponse, Requester};
 use millrace_mirror::offset_gate::{OffsetGate, Release, Snapshot, SourceEnds};
 use millrace_mirror::protocol::{Ends, GroupSync};
@@ -69,7 +70,7 @@ fn coordinators_of(topic: Option<&MetadataResponseTopic>) -> Coordinators {
                 Leader { node: partition.leader_id, epoch: partition.leader_epoch },
             )
         })
-        .collect()
+        .collect_tree()
 }
 
 type GroupOffsets = Vec<OffsetCommitRequestTopic>;

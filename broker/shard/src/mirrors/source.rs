@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use millrace_client::{Properties, Security};
+use millrace_collections::CollectTree as _;
 use millrace_mirror::{Mirror, SourceSecurity, split_address};
 use millrace_net::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
@@ -125,12 +126,12 @@ impl Source {
             .filter_map(|broker| {
                 Some((broker.node_id, (broker.host, u16::try_from(broker.port).ok()?)))
             })
-            .collect();
+            .collect_tree();
         let topics = response.topics.into_iter().filter_map(|mut topic| {
             topic.partitions.sort_unstable_by_key(|partition| partition.partition_index);
             Some((topic.name.clone()?, topic))
         });
-        self.topics = topics.collect();
+        self.topics = topics.collect_tree();
         self.error = None;
         Ok(())
     }

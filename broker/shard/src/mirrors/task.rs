@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_io::slab::Key;
 use millrace_io::{Mono, ShardId};
 use millrace_mirror::protocol::{Action, Discovery, Progress, Report, Request, Response, Stage};
@@ -222,7 +223,7 @@ impl Task {
         // The fetcher that has waited longest gets the throttle's next bytes.
         let mut waiting: Vec<_> =
             self.fetchers.values_mut().filter(|fetcher| fetcher.wake_at.is_some()).collect();
-        waiting.sort_by_key(|fetcher| fetcher.responded_at);
+        waiting.sort_shared_by_key(|fetcher| fetcher.responded_at);
         for fetcher in waiting {
             fetcher.run(env, &mut self.partitions, &self.throttle);
         }
@@ -391,7 +392,7 @@ impl Task {
         }
 
         let names: BTreeSet<&str> =
-            self.partitions.values().map(|partition| &*partition.topic).collect();
+            self.partitions.values().map(|partition| &*partition.topic).collect_tree();
         let topics = names.into_iter().chain([OFFSETS_TOPIC]);
         let request = metadata_request(if is_listing { None } else { Some(topics) });
         self.is_listing = is_listing;

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use millrace_collections::SharedSort as _;
 use millrace_config::tls::{StoreFileError, TlsConfig};
 use millrace_config::{ConfigError, ListenerSecurity, PeerConfig, View, setting};
 use millrace_io::slab::Key;
@@ -193,7 +194,7 @@ impl Network {
             .flat_map(|listener| listener.config.paths())
             .map(PathBuf::from)
             .collect();
-        unread.sort();
+        unread.sort_shared();
         unread.dedup();
 
         let is_alone = !cx.is_member() && cx.image.brokers().nth(1).is_none();

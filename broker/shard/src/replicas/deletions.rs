@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::{DeletionCause, Offset};
 use millrace_io::Mono;
 use millrace_io::ticket::Ticket;
@@ -82,7 +83,7 @@ impl Replicas {
         cx: &mut Context,
         damaged: impl Iterator<Item = PartitionId>,
     ) {
-        for id in damaged.collect::<BTreeSet<_>>() {
+        for id in damaged.collect_tree::<BTreeSet<_>>() {
             if let Some(partition) = self.partitions.touch_id(id) {
                 partition.skip_removed_start(cx);
             }

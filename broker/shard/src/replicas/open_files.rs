@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::{Log, OpenPurpose, Shedding};
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{
@@ -286,7 +287,7 @@ impl OpenFiles {
 
         let owners = self.counted.iter().map(|(owner, _)| owner);
         let slots: BTreeSet<u32> =
-            owners.filter_map(|owner| owner.checked_sub(LOG_OWNER_BASE)).collect();
+            owners.filter_map(|owner| owner.checked_sub(LOG_OWNER_BASE)).collect_tree();
         partitions.shed_files(cx.now, slots, shedding);
         self.recount(&cx.setup.shared.descriptors);
     }

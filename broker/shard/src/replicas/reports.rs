@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::Log;
 use millrace_io::deadlines::Deadlines;
 use millrace_io::{Mono, ShardId};
@@ -219,10 +220,10 @@ impl Reports {
     fn find_unwritable_dirs(&mut self, cx: &Context, partitions: &Partitions) {
         let full: Vec<_> = partitions.iter().filter(|partition| partition.is_full()).collect();
         let refused = full.iter().filter(|partition| !partition.is_at_headroom());
-        self.refusing_dirs = refused.map(|partition| partition.log_dir).collect();
+        self.refusing_dirs = refused.map(|partition| partition.log_dir).collect_tree();
 
         let full = full.iter().map(|partition| partition.log_dir);
-        let dirs: BTreeSet<usize> = measured_unwritable(cx).chain(full).collect();
+        let dirs: BTreeSet<usize> = measured_unwritable(cx).chain(full).collect_tree();
         let previous = std::mem::replace(&mut self.unwritable_dirs, dirs.clone());
         if dirs != previous {
             self.dirs_changed_at = cx.now.mono;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::Mono;
 use millrace_status::report::ReplicaReport;
 
@@ -94,7 +95,7 @@ impl Tallied {
 
             let ready = partitions.iter().filter(|partition| partition.is_ready());
             let rates = ready.map(|partition| (partition.id, partition.measure_growth(cx)));
-            self.growth = Arc::new(rates.filter(|(_, rate)| *rate > 0).collect());
+            self.growth = Arc::new(rates.filter(|(_, rate)| *rate > 0).collect_tree());
         }
 
         // If a reader holds the lock right now, the next call publishes the tally.
@@ -125,7 +126,7 @@ impl Tallied {
         // A total lasts as long as its topic, so that it does not fall when a replica moves away.
         let kept = last.topics.iter().filter(|(id, _)| cx.image.topic_by_id(**id).is_some());
         let kept = kept.map(|(id, share)| (*id, share.carried_over()));
-        let mut next = TopicTally { topics: kept.collect(), has_traffic: !sent.is_empty() };
+        let mut next = TopicTally { topics: kept.collect_tree(), has_traffic: !sent.is_empty() };
 
         let mut savings = Savings::new();
         let mut producer_ids = 0;

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_config::{ListenerSecurity, View, setting};
 use millrace_sasl::scram;
 use millrace_status::report::{CommonSetting, ListenerIssuer, PeerReport};
@@ -180,7 +181,7 @@ fn value(name: &str, value: impl ToString) -> CommonSetting {
 
 /// Joins the items in an order that does not depend on the configured one.
 fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
-    let sorted: BTreeSet<_> = items.into_iter().map(|item| item.to_string()).collect();
+    let sorted: BTreeSet<_> = items.into_iter().map(|item| item.to_string()).collect_tree();
     Vec::from_iter(sorted).join(";")
 }
 

@@ -1,5 +1,6 @@
 //! The broker's settings for tiered storage.
 
+use millrace_collections::CollectTree as _;
 use millrace_config::layers::any_key;
 use millrace_config::setting;
 use millrace_config::tables::TOPIC;
@@ -96,5 +97,5 @@ pub(crate) fn broker_defaults(setup: &Setup, image: &Image) -> Option<Defaults> 
         let effective = view.all(name).into_iter().next()?;
         is_own(effective.source).then(|| (name.to_owned(), effective.value))
     });
-    Some(Defaults { broker_epoch, topic: topic.collect(), broker: broker.collect() })
+    Some(Defaults { broker_epoch, topic: topic.collect_tree(), broker: broker.collect_tree() })
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 
+use millrace_collections::CollectTree as _;
 use millrace_config::{View, setting};
 use millrace_replication::{Image, Principal};
 use millrace_sasl::Mechanism;
@@ -55,7 +56,7 @@ impl PeerIdentity {
     pub(crate) fn of_node(setup: &Setup) -> impl Iterator<Item = Self> {
         let to_brokers = setup.has_broker().then_some(&*setup.inter_broker);
         let listeners: BTreeSet<_> =
-            to_brokers.into_iter().chain([setup.quorum_listener()]).collect();
+            to_brokers.into_iter().chain([setup.quorum_listener()]).collect_tree();
 
         listeners.into_iter().filter_map(|listener| {
             let login = setup.peer_config(listener)?.login.as_ref();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_engine::compression::decompress;
 use millrace_engine::{Codec, CompressionError};
 use millrace_net::ErrorCode;
@@ -107,7 +108,7 @@ fn key_of(point: &Point<'_>) -> Option<Key> {
         (identifier(if is_valid { "" } else { "key_" }, key), value.to_string())
     });
     let mut labels: BTreeMap<_, _> =
-        labels.filter(|(key, _)| !OWN_LABELS.contains(&&**key)).collect();
+        labels.filter(|(key, _)| !OWN_LABELS.contains(&&**key)).collect_tree();
 
     let (suffix, label) = match point.part {
         Part::Whole => ("", None),

@@ -21,6 +21,7 @@ pub(crate) mod pace;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::SharedSort as _;
 use millrace_config::setting;
 use millrace_engine::{
     CompactionEvent, CompactionLimits, CompactionReport, Log, MapRules, Shortfall,
@@ -411,7 +412,7 @@ impl CompactionsMut<'_> {
         debug!(target: target::CLEANER, dirty_bytes, found = !wanted.is_empty(), "searched for a log to compact");
 
         let backoff_ms = self.state.settings(cx).backoff_ms;
-        wanted.sort_by_key(|(rank, ..)| *rank);
+        wanted.sort_shared_by_key(|(rank, ..)| *rank);
         let mut expansions = BTreeMap::new();
         for (_, slot, partition, dirty_offsets) in wanted {
             let (usage, bytes) = worst_case(cx, &partition.log);

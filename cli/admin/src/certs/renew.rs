@@ -7,6 +7,7 @@ use clap::Args;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::files;
 use millrace_cli_base::output::{self, line, warn};
+use millrace_collections::SharedSort as _;
 use millrace_io::WallMs;
 use millrace_tls::Certificate;
 use millrace_tls::keystore::{Passwords, read_key};
@@ -58,7 +59,7 @@ impl Renew {
             return Err(CliError::refused(format!("{dir} has no {BROKER_FILE} from its CA")));
         }
 
-        renewed.sort();
+        renewed.sort_shared();
         for (path, content) in &renewed {
             replace(path, content)?;
         }
@@ -108,7 +109,7 @@ impl Renew {
         let mut hosts: Vec<_> = names.map(|(_, host)| host.to_owned()).collect();
         if path.ends_with(BROKER_FILE) {
             hosts.extend_from_slice(&self.hosts);
-            hosts.sort();
+            hosts.sort_shared();
             hosts.dedup();
         }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use millrace_cli_base::cluster::{Cluster, node_of};
 use millrace_cli_base::config::{self, MIN_ISR, Resource};
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_configs::DescribeConfigsResourceResult;
 use millrace_status::{Check, Scope};
@@ -62,7 +63,7 @@ pub(super) fn require_reports(report: &mut Report, cluster: &ClusterState) {
 
 /// Reports the defaults that suit only a cluster of one or two nodes.
 pub(super) fn defaults(report: &mut Report, cluster: &ClusterState) {
-    let nodes: BTreeSet<_> = cluster.brokers.keys().copied().map(node_of).collect();
+    let nodes: BTreeSet<_> = cluster.brokers.keys().copied().map(node_of).collect_tree();
     if nodes.len() < 3 {
         return;
     }

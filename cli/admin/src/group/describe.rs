@@ -8,6 +8,7 @@ use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::offsets::{EARLIEST, LATEST, available_offsets};
 use millrace_cli_base::output::{self, objects, table};
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use millrace_net::messages::describe_groups::DescribeGroupsRequest;
@@ -330,7 +331,7 @@ fn streams_group(cluster: &mut Cluster, node: i32, name: &str) -> Result<Group, 
 
     let topics = cluster.metadata(None)?.topics.into_iter();
     let counts: BTreeMap<_, _> =
-        topics.filter_map(|topic| Some((topic.name?, topic.partitions.len()))).collect();
+        topics.filter_map(|topic| Some((topic.name?, topic.partitions.len()))).collect_tree();
     let mut inputs: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for subtopology in
         group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default()

@@ -6,6 +6,7 @@ use millrace_cli_base::cluster::Cluster;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::offsets::EARLIEST;
 use millrace_cli_base::selector::group_by_topic;
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -59,7 +60,7 @@ pub(crate) fn commits(
     // From version 10 on, the response identifies topics by id.
     let known = metadata.topics.iter().filter(|topic| !topic.topic_id.is_zero());
     let names: BTreeMap<_, _> =
-        known.filter_map(|topic| Some((topic.topic_id, topic.name.as_ref()?))).collect();
+        known.filter_map(|topic| Some((topic.topic_id, topic.name.as_ref()?))).collect_tree();
     for chunk in groups.chunks(GROUPS_MAX) {
         let groups = chunk.iter().map(|group| OffsetFetchRequestGroup {
             group_id: group.group_id.clone(),

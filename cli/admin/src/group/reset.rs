@@ -15,6 +15,7 @@ use millrace_cli_base::output::{self, objects, table};
 use millrace_cli_base::selector::{SELECTOR, Selector, indexes};
 use millrace_cli_base::{files, now_ms};
 use millrace_client::group::GroupMember;
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::metadata::MetadataResponseTopic;
 use millrace_text::parse_java_duration;
 use millrace_text::units::Unit;
@@ -154,8 +155,10 @@ impl Reset {
 
         let mut after = Offsets::new();
         for (topic, partitions) in &chosen {
-            let selector =
-                Selector { topic: topic.clone(), partitions: partitions.iter().copied().collect() };
+            let selector = Selector {
+                topic: topic.clone(),
+                partitions: partitions.iter().copied().collect_tree(),
+            };
             let metadata = selector.resolve(cluster)?;
             let current = before.get(topic).cloned().unwrap_or_default();
             let from_file = plan.get(name).and_then(|plan| plan.get(topic));
@@ -333,7 +336,7 @@ fn keys(offsets: &Offsets) -> PartitionsByTopic {
     offsets
         .iter()
         .map(|(topic, partitions)| (topic.clone(), partitions.keys().copied().collect()))
-        .collect()
+        .collect_tree()
 }
 
 /// Fails if the group has members, because their next commit would overwrite the reset.

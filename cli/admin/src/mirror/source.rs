@@ -7,6 +7,7 @@ use millrace_cli_base::cluster::CLIENT_ID;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output;
 use millrace_client::{Client, Properties, Security};
+use millrace_collections::CollectTree as _;
 use millrace_mirror::{Filter, Settings, SourceSecurity, visibility};
 use millrace_net::messages::metadata::{MetadataRequest, MetadataResponse};
 use millrace_tls::Clock;
@@ -45,7 +46,7 @@ impl Source {
         };
         let needed = properties.pairs().filter(|(name, _)| is_needed(name));
         stored.properties =
-            needed.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+            needed.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_tree();
         Ok(Self { security, stored })
     }
 
@@ -98,7 +99,7 @@ impl Source {
             .into_iter()
             .filter(|topic| !topic.is_internal)
             .filter_map(|topic| topic.name);
-        let topics: BTreeSet<_> = names.filter(|name| filter.has_topic(name)).collect();
+        let topics: BTreeSet<_> = names.filter(|name| filter.has_topic(name)).collect_tree();
         let existing = target.topics.iter().filter_map(|topic| topic.name.as_deref());
         let conflicts: Vec<_> = existing.filter(|name| topics.contains(*name)).collect();
         if !conflicts.is_empty() {

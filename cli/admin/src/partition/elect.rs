@@ -5,6 +5,7 @@ use millrace_cli_base::cluster::Cluster;
 use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::{CliError, Failures, check};
 use millrace_cli_base::selector::{Partitions, SELECTOR, Selector, select};
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_net::ErrorCode;
 use millrace_wire::TopicPartition;
 use serde_json::json;
@@ -59,7 +60,7 @@ impl Elect {
 
         let mut rows = Vec::new();
         let mut failures = Failures::default();
-        let selected = partitions.into_keys().collect();
+        let selected = partitions.into_keys().collect_tree();
         for topic in elections::request(&mut cluster, Some(selected), self.unclean)? {
             for result in &topic.partition_result {
                 if result.error_code == ErrorCode::ElectionNotNeeded.code() {
@@ -94,7 +95,7 @@ fn prefer(cluster: &mut Cluster, partitions: &Partitions, leader: i32) -> Result
         }
 
         let mut to = state.replica_nodes.clone();
-        to.sort_by_key(|id| *id != leader);
+        to.sort_shared_by_key(|id| *id != leader);
         let from = Assignment {
             topic: topic.clone(),
             partition: *index,

@@ -12,6 +12,7 @@ use millrace_cli_base::selector::{
     Partitions, SELECTOR, Selector, flatten, group_by_topic, select,
 };
 use millrace_cli_base::{config, files, output};
+use millrace_collections::CollectTree as _;
 use millrace_wire::TopicPartition;
 use serde_json::Value;
 
@@ -52,14 +53,12 @@ impl Reassign {
     pub(super) fn run(mut self) -> Result<(), CliError> {
         let mut targets = self.from_file.as_deref().map(read_plan).transpose()?.unwrap_or_default();
         let named = group_by_topic(targets.keys().cloned());
-        self.partitions.extend(
-            named.map(|(topic, indexes)| Selector {
-                topic,
-                partitions: indexes.into_iter().collect(),
-            }),
-        );
+        self.partitions.extend(named.map(|(topic, indexes)| Selector {
+            topic,
+            partitions: indexes.into_iter().collect_tree(),
+        }));
         for ids in targets.values().chain([&self.to]) {
-            if ids.iter().collect::<BTreeSet<_>>().len() < ids.len() {
+            if ids.iter().collect_tree::<BTreeSet<_>>().len() < ids.len() {
                 return Err(CliError::usage(format!("the replicas {ids:?} name a broker twice")));
             }
         }
@@ -159,7 +158,7 @@ fn check_running(cluster: &Cluster, planned: &Move) -> Result<(), CliError> {
 fn check_min_isr(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
     let shrinking =
         || moves.iter().filter(|planned| planned.to.len() < planned.from.replicas.len());
-    let topics: BTreeSet<_> = shrinking().map(|planned| planned.from.topic.clone()).collect();
+    let topics: BTreeSet<_> = shrinking().map(|planned| planned.from.topic.clone()).collect_tree();
     let metadata = cluster.metadata(Some(&Vec::from_iter(topics)))?;
     let minimums = config::configured_min_isrs(cluster, &metadata)?;
 

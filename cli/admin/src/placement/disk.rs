@@ -11,6 +11,7 @@ use millrace_cli_base::output::{self, Output};
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::selector::group_by;
 use millrace_client::Client;
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_net::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
@@ -188,7 +189,7 @@ impl Disks {
         }
 
         let mut unassigned: Vec<_> = unassigned.into_iter().collect();
-        unassigned.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        unassigned.sort_shared_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         let refuse = |reason: &str| {
             CliError::refused(format!("cannot drain {}: {reason}", self.source.log_dir))
                 .hint("add a log directory, or move replicas to other brokers")
@@ -212,7 +213,7 @@ impl Disks {
             moves.push(Move { replica, bytes, to: (*to).clone() });
         }
 
-        moves.sort_by(|a, b| a.replica.cmp(&b.replica));
+        moves.sort_shared_by(|a, b| a.replica.cmp(&b.replica));
         Ok(moves)
     }
 }
@@ -255,7 +256,7 @@ fn await_moves(
     loop {
         let disks = Disks::describe(client, path)?;
         let remaining = current_replicas(&disks.source);
-        let copies: BTreeMap<_, _> = disks.others.iter().flat_map(future_replicas).collect();
+        let copies: BTreeMap<_, _> = disks.others.iter().flat_map(future_replicas).collect_tree();
 
         let mut moved = 0;
         let mut copied = 0;

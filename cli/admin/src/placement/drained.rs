@@ -6,6 +6,7 @@ use millrace_cli_base::cluster::Cluster;
 use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::output;
 use millrace_client::Client;
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use millrace_net::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -57,7 +58,7 @@ pub(crate) fn read(cluster: &mut Cluster) -> Result<BTreeSet<i32>, CliError> {
         .filter(|config| config.name == SETTING)
         .find_map(|config| config.value)
         .unwrap_or_default();
-    Ok(value.split(',').filter_map(|id| id.trim().parse().ok()).collect())
+    Ok(value.split(',').filter_map(|id| id.trim().parse().ok()).collect_tree())
 }
 
 fn write(cluster: &mut Cluster, ids: &BTreeSet<i32>) -> Result<(), CliError> {

@@ -13,6 +13,7 @@ use millrace_cli_base::outage::{every, retry_for, retry_while};
 use millrace_cli_base::output::{self, Output};
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::selector::{flatten, group_by};
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
@@ -85,7 +86,7 @@ impl Execution {
         }
 
         let throttle = self.throttle.map(|rate| Throttle::set(cluster, moves, rate)).transpose()?;
-        let own: BTreeSet<_> = moves.iter().map(Move::key).collect();
+        let own: BTreeSet<_> = moves.iter().map(Move::key).collect_tree();
         let is_awaited = |key: &TopicPartition| wait == Wait::All || own.contains(key);
         // On success, this has the number of reassignments that were awaited.
         let mut result = submit(cluster, moves, |planned| Some(planned.to.clone())).map(|()| 0);
@@ -201,7 +202,7 @@ pub(crate) fn await_end(
 
 /// Fails unless the ended moves have taken effect. Partitions that were deleted are ignored.
 fn verify(cluster: &mut Cluster, moves: &[Move]) -> Result<(), CliError> {
-    let topics: BTreeSet<_> = moves.iter().map(|planned| planned.from.topic.clone()).collect();
+    let topics: BTreeSet<_> = moves.iter().map(|planned| planned.from.topic.clone()).collect_tree();
     let topics = Vec::from_iter(topics);
     let find_unapplied = || {
         let partitions = flatten(cluster.metadata(Some(&topics))?.topics);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use millrace_balance::{
     Cluster, Disk, FailedReplicas, Goal, Load, Node, Obstacle, Partition, Role, Scope,
 };
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_net::messages::describe_log_dirs::DescribeLogDirsResult;
 use millrace_replication::BrokerId;
 use millrace_replication::placement::Availability;
@@ -149,7 +150,7 @@ impl<'a> Model<'a> {
     /// assignments, and its topics are numbered in that order.
     fn new(hosts: &[Host], assignments: &'a [Assignment], measurements: &Measurements) -> Self {
         let mut assignments: Vec<_> = assignments.iter().collect();
-        assignments.sort_by_key(|assignment| (&assignment.topic, assignment.partition));
+        assignments.sort_shared_by_key(|assignment| (&assignment.topic, assignment.partition));
 
         let mut cluster = Cluster::default();
         for (topic, of_topic) in assignments.chunk_by(|a, b| a.topic == b.topic).enumerate() {
@@ -246,7 +247,7 @@ impl<'a> Model<'a> {
         Proposal {
             moves: moves.collect(),
             bytes: plan.bytes(),
-            loads: loads.collect(),
+            loads: loads.collect_tree(),
             obstacles: plan.obstacles,
             short_of_space,
         }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output::{self, Output};
+use millrace_collections::CollectTree as _;
 use millrace_replication::BrokerId;
 use millrace_text::format_timestamp;
 use millrace_tier::backup::{self, Backup, BackupId};
@@ -117,7 +118,7 @@ impl Restore {
     }
 
     fn options(&self) -> Result<Options, CliError> {
-        if self.node_ids.iter().collect::<BTreeSet<_>>().len() < self.node_ids.len() {
+        if self.node_ids.iter().collect_tree::<BTreeSet<_>>().len() < self.node_ids.len() {
             return Err(CliError::usage("--node-ids names an id twice"));
         }
         if self.controller_dir.as_ref().is_some_and(|dir| dir.starts_with(&self.data_dir)) {

@@ -7,6 +7,7 @@ use millrace_cli_base::cluster::Cluster;
 use millrace_cli_base::offsets::first_timestamps;
 use millrace_cli_base::output::Output;
 use millrace_cli_base::selector::indexes;
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::metadata::MetadataResponseTopic;
 use millrace_status::storage::TopicStorage;
 use millrace_text::format_timestamp;
@@ -38,7 +39,7 @@ impl Contents {
         let name = topic.name.clone().unwrap_or_default();
         let all = indexes(topic);
         let keys: BTreeSet<_> =
-            all.iter().map(|index| TopicPartition::new(name.clone(), *index)).collect();
+            all.iter().map(|index| TopicPartition::new(name.clone(), *index)).collect_tree();
 
         let sizes = Sizes::of(cluster, keys.iter());
         let timestamps = first_timestamps(cluster, topic, &all).unwrap_or_default();

@@ -13,6 +13,7 @@ use millrace_cli_base::offsets::{EARLIEST, LATEST, available_offsets, offsets};
 use millrace_cli_base::outage::retry_while;
 use millrace_cli_base::selector::{SELECTOR, Selector, group_by, indexes};
 use millrace_cli_base::start::Start;
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
@@ -124,7 +125,8 @@ impl Trim {
         targets: &BTreeMap<i32, i64>,
     ) -> Result<BTreeMap<i32, i16>, CliError> {
         let not_leader = ErrorCode::NotLeaderOrFollower.code();
-        let mut codes: BTreeMap<_, _> = targets.keys().map(|index| (*index, not_leader)).collect();
+        let mut codes: BTreeMap<_, _> =
+            targets.keys().map(|index| (*index, not_leader)).collect_tree();
 
         let attempt = || {
             let topic = self.partitions.resolve(cluster)?;

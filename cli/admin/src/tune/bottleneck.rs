@@ -17,6 +17,7 @@ use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::{examples, output};
+use millrace_collections::CollectTree as _;
 use millrace_status::protocol::ReportKind;
 use millrace_status::report::UsageReport;
 use millrace_text::units::Unit;
@@ -81,7 +82,7 @@ fn watch(cluster: &mut Cluster, duration: Duration) -> Result<Observation, CliEr
     // The first report only starts the sampling of the connections.
     let nodes = node_report::of_all_nodes(cluster, ReportKind::Usage)?;
     let mut samples: BTreeMap<i32, Vec<UsageReport>> =
-        nodes.keys().map(|id| (*id, Vec::new())).collect();
+        nodes.keys().map(|id| (*id, Vec::new())).collect_tree();
 
     let mut progress = Progress::new();
     let started = Instant::now();

@@ -7,6 +7,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output;
+use millrace_collections::SharedSort as _;
 use millrace_host::{Host, Topology};
 use millrace_text::decode::decode;
 use millrace_text::units::Unit;
@@ -67,7 +68,7 @@ pub(super) fn run(file: &Path, effort: Effort, directory: &Path) -> Result<(), C
                 measure(&result.settings, workload).map_err(|error| failed(&error))?.combined(),
             );
         }
-        costs.sort_by(f64::total_cmp);
+        costs.sort_shared_by(f64::total_cmp);
         batches.push((batch_bytes, costs[BATCH_ROUNDS / 2]));
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use millrace_cli_base::cluster::Cluster;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output;
+use millrace_collections::CollectTree as _;
 use millrace_status::protocol::ReportKind;
 use millrace_status::report::{LoginKind, LoginReport};
 
@@ -59,7 +60,7 @@ impl Logins {
 
     /// Returns the users that have an entry of this kind.
     pub(super) fn users(&self, kind: LoginKind) -> BTreeSet<&str> {
-        self.of_kind(kind).map(|(_, entry)| entry.user.as_str()).collect()
+        self.of_kind(kind).map(|(_, entry)| entry.user.as_str()).collect_tree()
     }
 
     /// Describes the listeners and nodes at which a user has an entry of this kind, if there are any.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use millrace_client::Properties;
 use millrace_client::profile::{self, SERVERS, SUFFIX};
+use millrace_collections::SharedSort as _;
 use millrace_text::redact;
 
 use crate::address::Addresses;
@@ -94,7 +95,7 @@ impl Store {
         let mut names: Vec<_> = entries
             .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(SUFFIX)?.to_owned()))
             .collect();
-        names.sort();
+        names.sort_shared();
         Ok(names)
     }
 

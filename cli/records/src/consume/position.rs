@@ -9,6 +9,7 @@ use millrace_cli_base::isolation::Isolation;
 use millrace_cli_base::offsets::{LATEST, available_offsets, visible_offsets};
 use millrace_cli_base::output;
 use millrace_cli_base::start::Start;
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::metadata::MetadataResponseTopic;
 
 use super::Consume;
@@ -144,7 +145,7 @@ impl Range {
             let end = if options.follow { None } else { Some(ends[&index].min(limits[&index])) };
             Some((index, Position::new(partition.leader_id, next, end)))
         });
-        Ok(Self { positions: positions.collect(), ends, high_watermarks, unavailable })
+        Ok(Self { positions: positions.collect_tree(), ends, high_watermarks, unavailable })
     }
 }
 

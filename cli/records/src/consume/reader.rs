@@ -13,6 +13,7 @@ use millrace_cli_base::outage::Outage;
 use millrace_cli_base::output;
 use millrace_cli_base::selector::{group_by, indexes};
 use millrace_cli_base::start::Start;
+use millrace_collections::CollectTree as _;
 use millrace_engine::{BatchEnd, BatchIter, LogRecord, OpenBatch};
 use millrace_net::ErrorCode;
 use millrace_net::messages::fetch::{
@@ -198,7 +199,7 @@ impl<'a> Reader<'a> {
         // The partition counts are only lower bounds, and the group's leader looks up the real
         // ones.
         if let Some(assigned) =
-            group.join(&self.topics.keys().map(|name| ((*name).to_owned(), 0)).collect())?
+            group.join(&self.topics.keys().map(|name| ((*name).to_owned(), 0)).collect_tree())?
         {
             self.unpositioned = assigned;
             self.assigned_at = Some(Instant::now());
@@ -355,7 +356,7 @@ impl<'a> Reader<'a> {
                 .all(|partition| partition.records.as_deref().unwrap_or_default().is_empty());
         // From version 13 on, the response identifies topics by id.
         let names: BTreeMap<_, _> =
-            self.topics.iter().map(|(name, topic)| (topic.metadata.topic_id, *name)).collect();
+            self.topics.iter().map(|(name, topic)| (topic.metadata.topic_id, *name)).collect_tree();
 
         let mut result = Ok(());
         for topic in &response.responses {
@@ -545,7 +546,7 @@ impl<'a> Reader<'a> {
             .topics
             .into_iter()
             .filter_map(|topic| Some((topic.name.clone()?, topic)))
-            .collect();
+            .collect_tree();
         let is_any_available = refreshed.values().any(|topic| topic.error_code == 0);
 
         for (&name, topic) in &mut self.topics {

@@ -19,6 +19,7 @@ use millrace_cli_base::files::{failed, lock};
 use millrace_cli_base::output::{self, Output};
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::segments::{CorruptBlocks, Listing};
+use millrace_collections::SharedSort as _;
 use millrace_engine::partition_metadata::{
     CLEAN_SHUTDOWN_FILE, COMPRESSED_VERSION, META_PROPERTIES_FILE, read_meta_properties,
     write_meta_properties,
@@ -72,7 +73,7 @@ impl Decompress {
         check_none_omitted(&log_dirs)?;
 
         // Kafka starts as soon as the metadata directory is reset, so that one comes last.
-        log_dirs.sort_by_key(LogDir::has_metadata);
+        log_dirs.sort_shared_by_key(LogDir::has_metadata);
         if !log_dirs.iter().any(LogDir::has_metadata) {
             output::warn(&format!(
                 "other programs refuse the node until the command has also run on its directory \

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::segments::{Listing, locate};
+use millrace_collections::SharedSort as _;
 use millrace_engine::wal::is_wal_name;
 
 /// A partition directory.
@@ -81,6 +82,6 @@ pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
     let mut paths = entries
         .map(|entry| entry.map(|entry| entry.path()).map_err(failed))
         .collect::<Result<Vec<_>, _>>()?;
-    paths.sort();
+    paths.sort_shared();
     Ok(paths)
 }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use millrace_cli_base::segments::{CorruptBlocks, Listing};
+use millrace_collections::CollectTree as _;
 use millrace_engine::checkpoint_file::{CLEANER_FILE, read_offsets};
 use millrace_engine::inventory::{Inventory, SegmentFiles, StartRule};
 use millrace_engine::partition_metadata::{
@@ -128,5 +129,5 @@ impl Checkpoints {
 
 fn file_lengths(directory: &Path) -> BTreeMap<String, u64> {
     let entries = Listing::read(directory).map_or_default(|listing| listing.entries);
-    entries.into_iter().map(|entry| (entry.name, entry.length)).collect()
+    entries.into_iter().map(|entry| (entry.name, entry.length)).collect_tree()
 }

@@ -13,6 +13,7 @@ use std::path::Path;
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output::grouped;
 use millrace_cli_base::segments::compressed_name;
+use millrace_collections::SharedSort as _;
 use millrace_engine::checkpoint_file::{LEADER_EPOCH_FILE, read_epochs};
 use millrace_engine::partition_metadata::{PARTITION_METADATA_FILE, read_partition_metadata};
 use millrace_engine::segment::{
@@ -472,7 +473,7 @@ fn check_txn_index(report: &mut Report, log: &Path) {
 fn check_small_files(report: &mut Report, directory: &Path) {
     let Ok(entries) = std::fs::read_dir(directory) else { return };
     let mut paths: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
-    paths.sort();
+    paths.sort_shared();
     for path in paths {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let is_snapshot =

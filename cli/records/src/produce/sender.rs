@@ -24,6 +24,7 @@ use millrace_cli_base::outage::{Outage, retry_for};
 use millrace_cli_base::output::warn;
 use millrace_cli_base::replicas::{replication, warn_of_single_replica};
 use millrace_client::{Sent, partition_of};
+use millrace_collections::CollectTree as _;
 use millrace_engine::{Header, ProducerId, ProducerStamp};
 use millrace_net::ErrorCode;
 use millrace_net::messages::init_producer_id::InitProducerIdRequest;
@@ -514,7 +515,7 @@ fn outcome(
         .iter()
         .filter_map(|record| usize::try_from(record.batch_index).ok())
         .filter(|index| *index < record_count)
-        .collect();
+        .collect_tree();
     let message =
         result.record_errors.first().and_then(|record| record.batch_index_error_message.as_deref());
     check(subject, result.error_code, message.or(result.error_message.as_deref()))

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::TopicPartitions;
 use millrace_net::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
@@ -289,7 +290,7 @@ fn updated_by_join(
         request.rebalance_timeout_ms
     };
 
-    member.topics = subscription.topics.iter().cloned().collect();
+    member.topics = subscription.topics.iter().cloned().collect_tree();
     member.regex.clear();
     member.client_id.clone_from(&requester.client_id);
     member.client_host.clone_from(&requester.client_host);

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::subscription::{self, CONSUMER};
 use millrace_replication::Image;
 
@@ -52,7 +53,7 @@ pub(crate) fn upgraded(
         member.rack = subscription.rack;
         member.client_id.clone_from(&classic.client_id);
         member.client_host.clone_from(&classic.client_host);
-        member.topics = subscription.topics.into_iter().collect();
+        member.topics = subscription.topics.into_iter().collect_tree();
         member.rebalance_timeout_ms = classic.rebalance_timeout_ms;
         member.assigned = held(&upgraded, &assigned_by_name, generation, image);
 
@@ -67,8 +68,8 @@ pub(crate) fn upgraded(
 
         let assigned = member.assigned.iter();
         let target = assigned
-            .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect()))
-            .collect();
+            .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect_tree()))
+            .collect_tree();
         let target = target_record(&member.id, &target);
         for record in [member.metadata_record(), target, member.current_record()] {
             upgraded.replay(&record);

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::Now;
 use millrace_net::ErrorCode;
 use millrace_net::messages::consumer_group_heartbeat::{
@@ -21,12 +22,10 @@ use millrace_replication::Image;
 
 use super::assignor::{self, Assignor, Counts, Subscriber, Subscribers};
 use super::member::target_record;
-use super::pattern::RegexMatches;
+use super::pattern::{self, RegexMatches};
 use super::reconcile::Reconcile;
 use super::record::ConsumerRecord;
-use super::{
-    ConsumerGroup, ConsumerMember, EPOCH_AWAY, HeldPartitions, MemberState, TYPE, Target, pattern,
-};
+use super::{ConsumerGroup, ConsumerMember, EPOCH_AWAY, HeldPartitions, MemberState, TYPE, Target};
 use crate::config::{GroupConfig, Settings};
 use crate::context::non_negative_ms;
 use crate::membership::{
@@ -413,7 +412,11 @@ impl Planner<'_> {
     /// Returns the group's distinct regular expressions, so that each is resolved only once.
     pub(crate) fn expressions(&self) -> BTreeSet<String> {
         let members = self.group.members.values();
-        members.map(|member| &member.regex).filter(|regex| !regex.is_empty()).cloned().collect()
+        members
+            .map(|member| &member.regex)
+            .filter(|regex| !regex.is_empty())
+            .cloned()
+            .collect_tree()
     }
 
     /// Returns the records that store newly resolved regular expressions. Results that no member
@@ -534,7 +537,7 @@ fn update(
         member.assignor = Some(assignor.clone());
     }
     if let Some(topics) = &request.subscribed_topic_names {
-        member.topics = topics.iter().cloned().collect();
+        member.topics = topics.iter().cloned().collect_tree();
     }
     if let Some(regex) = &request.subscribed_topic_regex {
         member.regex.clone_from(regex);

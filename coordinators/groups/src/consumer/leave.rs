@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
@@ -47,7 +48,7 @@ impl Planner<'_> {
         let departed_regexes: BTreeSet<&String> = members()
             .filter(|member| removed.contains(&member.id) && !member.regex.is_empty())
             .map(|member| &member.regex)
-            .collect();
+            .collect_tree();
         for regex in departed_regexes {
             if !members().filter(stays).any(|member| member.regex == *regex) {
                 records.push(ConsumerRecord::Regex(regex.clone(), None));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_wire::{PartitionId, Uuid};
 
 use super::record::{
@@ -136,7 +137,7 @@ impl ConsumerMember {
         self.rack.clone_from(&value.rack_id);
         self.client_id.clone_from(&value.client_id);
         self.client_host.clone_from(&value.client_host);
-        self.topics = value.subscribed_topic_names.iter().cloned().collect();
+        self.topics = value.subscribed_topic_names.iter().cloned().collect_tree();
         self.regex = value.subscribed_topic_regex.clone().unwrap_or_default();
         self.rebalance_timeout_ms = value.rebalance_timeout_ms;
         self.assignor.clone_from(&value.server_assignor);
@@ -226,5 +227,7 @@ pub(crate) fn target_value(target: &Target) -> TargetValue {
 /// Reads the target assignment from a record's value.
 pub(crate) fn target_of(value: &TargetValue) -> Target {
     let topics = value.topic_partitions.iter();
-    topics.map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect())).collect()
+    topics
+        .map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect_tree()))
+        .collect_tree()
 }

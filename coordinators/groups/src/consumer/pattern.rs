@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::Image;
 use millrace_text::pattern::check_syntax;
 use regex::Regex;
@@ -50,7 +51,7 @@ pub fn resolve(requested: RegexJob) -> RegexMatches {
         let topics = topics(&expression, &image);
         (expression, topics)
     });
-    RegexMatches { topics: matches.collect(), image_offset: image.offset() }
+    RegexMatches { topics: matches.collect_tree(), image_offset: image.offset() }
 }
 
 /// A compiled RE2 expression that matches whole names.
@@ -78,7 +79,7 @@ pub fn is_valid(expression: &str) -> bool {
 fn topics(expression: &str, image: &Image) -> BTreeSet<String> {
     let Some(regex) = compile(expression) else { return BTreeSet::new() };
     let names = image.topics().map(|topic| topic.name.as_ref());
-    names.filter(|name| regex.is_match(name)).map(str::to_owned).collect()
+    names.filter(|name| regex.is_match(name)).map(str::to_owned).collect_tree()
 }
 
 /// Compiles an expression, anchored so that it matches whole names only.

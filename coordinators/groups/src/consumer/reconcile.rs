@@ -11,6 +11,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::consumer_group_heartbeat::TopicPartitions;
 use millrace_wire::Uuid;
 
@@ -109,7 +110,7 @@ impl Reconcile<'_> {
         let mut has_unreleased = false;
 
         let topics: BTreeSet<Uuid> =
-            self.target.keys().chain(member.assigned.keys()).copied().collect();
+            self.target.keys().chain(member.assigned.keys()).copied().collect_tree();
         for topic in topics {
             let target = match self.target.get(&topic) {
                 Some(target) if self.subscribed.contains(&topic) => target,

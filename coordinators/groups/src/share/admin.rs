@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_share_group_offsets::{
@@ -96,7 +97,7 @@ impl ShareGroup {
 
         // A rejected topic has the zero id, which has no partitions and adds nothing to the task.
         let mut task =
-            deletion(image, response.responses.iter().map(|topic| topic.topic_id).collect());
+            deletion(image, response.responses.iter().map(|topic| topic.topic_id).collect_tree());
         task.reply = Some((ticket, GroupResponse::ShareOffsetsDeleted(response)));
         self.plan_task(image, &request.group_id, Vec::new(), task)
     }
@@ -148,7 +149,7 @@ impl GroupCoordinator {
 fn deletion(image: &Image, topics: BTreeSet<Uuid>) -> StateTask {
     let partitions = topics.into_iter().flat_map(|topic| partitions_of(image, topic));
     StateTask {
-        changes: partitions.map(|partition| (partition, StateChange::Delete)).collect(),
+        changes: partitions.map(|partition| (partition, StateChange::Delete)).collect_tree(),
         ..Default::default()
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::ticket::Ticket;
 use millrace_net::messages::share_group_heartbeat::{
     Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
@@ -195,15 +196,16 @@ impl ShareGroup {
         members: impl Iterator<Item = (&'a Arc<str>, &'a Member)>,
     ) -> BTreeMap<Arc<str>, TargetValue> {
         let before: BTreeMap<_, _> =
-            self.stored.targets.iter().map(|(id, target)| (id, target_of(target))).collect();
+            self.stored.targets.iter().map(|(id, target)| (id, target_of(target))).collect_tree();
         let subscribers = members.map(|(id, member)| {
             let topics = member.subscribed_topic_names.iter().filter_map(|name| image.topic(name));
-            let topics = topics.map(|topic| topic.id).collect();
+            let topics = topics.map(|topic| topic.id).collect_tree();
             (Arc::clone(id), Subscriber { instance: None, topics, target: before.get(id) })
         });
 
-        let targets = assignor::assign(&subscribers.collect(), &self.partitions(image).initialized);
-        targets.into_iter().map(|(id, target)| (id, target_value(&target))).collect()
+        let targets =
+            assignor::assign(&subscribers.collect_tree(), &self.partitions(image).initialized);
+        targets.into_iter().map(|(id, target)| (id, target_value(&target))).collect_tree()
     }
 
     /// Returns the records that remove a member.
@@ -236,7 +238,10 @@ fn updated(
 fn subscriptions<'a>(
     members: impl Iterator<Item = (&'a Arc<str>, &'a Member)>,
 ) -> BTreeSet<&'a str> {
-    members.flat_map(|(_, member)| &member.subscribed_topic_names).map(String::as_str).collect()
+    members
+        .flat_map(|(_, member)| &member.subscribed_topic_names)
+        .map(String::as_str)
+        .collect_tree()
 }
 
 /// Returns a target without the topics that the member has unsubscribed from since.

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::Now;
 use millrace_io::ticket::Ticket;
 use millrace_net::ErrorCode;
@@ -54,7 +55,7 @@ impl StateTask {
     pub(super) fn failed_topics(&self) -> BTreeMap<Uuid, ErrorCode> {
         // The order is reversed because the last entry for a key wins.
         let failed = self.results.iter().rev().filter(|(_, error)| !error.is_none());
-        failed.map(|(partition, error)| (partition.topic, *error)).collect()
+        failed.map(|(partition, error)| (partition.topic, *error)).collect_tree()
     }
 }
 
@@ -76,8 +77,8 @@ impl StatePartitions {
                 .iter()
                 .filter(|topic| exists(&topic.topic_id) && !topic.partitions.is_empty());
             topics
-                .map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect()))
-                .collect()
+                .map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect_tree()))
+                .collect_tree()
         };
 
         Self {
@@ -88,14 +89,14 @@ impl StatePartitions {
                 .iter()
                 .map(|topic| topic.topic_id)
                 .filter(exists)
-                .collect(),
+                .collect_tree(),
         }
     }
 
     /// Returns the topics that have or may have state.
     pub(super) fn topics(&self) -> BTreeSet<Uuid> {
         let listed = self.initialized.keys().chain(self.initializing.keys());
-        listed.chain(&self.deleting).copied().collect()
+        listed.chain(&self.deleting).copied().collect_tree()
     }
 
     /// Records the intent of a task.

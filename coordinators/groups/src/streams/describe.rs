@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::SharedSort as _;
 use millrace_net::messages::streams_group_describe as describe;
 use millrace_net::messages::streams_group_heartbeat::{
     Endpoint, EndpointToPartitions, TaskOffset, TopicPartition,
@@ -82,7 +83,7 @@ fn describe_topology(topology: &Topology, image: &Image) -> describe::Topology {
 
     let topics = |topics: &[TopicInfo]| {
         let mut topics = topics.to_vec();
-        topics.sort_by(|one, other| one.name.cmp(&other.name));
+        topics.sort_shared_by(|one, other| one.name.cmp(&other.name));
         let topics = topics.into_iter().map(|topic| {
             let configs = topic.topic_configs.into_iter();
             describe::TopicInfo {

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_io::Now;
 use millrace_io::ticket::Ticket;
 use millrace_net::messages::streams_group_heartbeat::{
@@ -520,7 +521,7 @@ fn assign<'a>(
 
     // The result must not depend on which member's heartbeat causes it.
     let (ids, candidates): (Vec<_>, Vec<_>) =
-        candidates.collect::<BTreeMap<_, _>>().into_iter().unzip();
+        candidates.collect_tree::<BTreeMap<_, _>>().into_iter().unzip();
 
     let tasks = topology.by_id().into_iter().flat_map(|(id, subtopology)| {
         let count = layout.tasks.get(id).copied().unwrap_or(0);
@@ -528,8 +529,8 @@ fn assign<'a>(
         (0..count).map(move |index| ((id, index), is_stateful))
     });
 
-    let targets = assignor::assign(&candidates, &tasks.collect(), settings.standby_replicas);
-    ids.into_iter().zip(targets.iter().map(Target::of)).collect()
+    let targets = assignor::assign(&candidates, &tasks.collect_tree(), settings.standby_replicas);
+    ids.into_iter().zip(targets.iter().map(Target::of)).collect_tree()
 }
 
 fn tag<'a>(member: &'a Member, key: &str) -> Option<&'a str> {
@@ -544,7 +545,7 @@ fn owned(request: &Request) -> Option<Tasks<'_>> {
         warmup: request.warmup_tasks.as_ref()?,
     };
     // A request has no assignment epochs, so each task gets 0.
-    Some(tasks::read(lists, 0).collect())
+    Some(tasks::read(lists, 0).collect_tree())
 }
 
 /// Rejects reported tasks that are outside the topology. A member may still hold such a task if its
@@ -560,7 +561,7 @@ fn check_tasks(
         return Ok(());
     }
 
-    let held: BTreeSet<_> = current.held().map(|((_, task), _)| task).collect();
+    let held: BTreeSet<_> = current.held().map(|((_, task), _)| task).collect_tree();
     for (_, (id, index)) in owned.keys().filter(|(_, task)| !held.contains(task)) {
         let Some(count) = layout.tasks.get(*id) else {
             return Err(invalid(format!("Subtopology {id} does not exist in the topology.")));
@@ -585,7 +586,8 @@ fn updated(old: Option<&Member>, request: &Request, requester: &Requester) -> Me
     // A joining member does not keep its old endpoint.
     let old_endpoint = if request.member_epoch == 0 { None } else { old.user_endpoint };
     let tags = request.client_tags.clone().map(|tags| {
-        let sorted: BTreeMap<_, _> = tags.into_iter().map(|tag| (tag.key, tag.value)).collect();
+        let sorted: BTreeMap<_, _> =
+            tags.into_iter().map(|tag| (tag.key, tag.value)).collect_tree();
         sorted.into_iter().map(|(key, value)| KeyValue { key, value }).collect()
     });
 

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::{streams_group_describe, streams_group_heartbeat};
 
 use super::{Current, Target};
@@ -133,7 +134,7 @@ impl Target {
             standby: &self.standby_tasks,
             warmup: &self.warmup_tasks,
         };
-        read(lists, 0).collect()
+        read(lists, 0).collect_tree()
     }
 }
 
@@ -148,7 +149,7 @@ impl Current {
     }
 
     pub(super) fn assigned(&self) -> Tasks<'_> {
-        self.assigned_entries().collect()
+        self.assigned_entries().collect_tree()
     }
 
     fn pending(&self) -> impl Iterator<Item = Entry<'_>> {

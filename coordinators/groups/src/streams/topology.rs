@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::streams_group_heartbeat as request;
 use millrace_replication::Image;
@@ -83,7 +84,7 @@ impl Topology {
         self.subtopologies
             .iter()
             .map(|subtopology| (subtopology.subtopology_id.as_str(), subtopology))
-            .collect()
+            .collect_tree()
     }
 }
 
@@ -110,12 +111,12 @@ impl Layout {
         let subtopologies: Vec<&Subtopology> = topology.by_id().into_values().collect();
         let internal = subtopologies.iter().flat_map(|subtopology| subtopology.internal_topics());
         let internal: BTreeMap<&str, _> =
-            internal.map(|topic| (topic.name.as_str(), topic)).collect();
+            internal.map(|topic| (topic.name.as_str(), topic)).collect_tree();
         let sources = subtopologies
             .iter()
             .flat_map(|subtopology| &subtopology.source_topics)
             .map(String::as_str);
-        let names: BTreeSet<&str> = sources.clone().chain(internal.keys().copied()).collect();
+        let names: BTreeSet<&str> = sources.clone().chain(internal.keys().copied()).collect_tree();
         let hash = topics_hash(names.into_iter(), image);
         let mut layout = Self { image_offset: image.offset(), hash, ..Self::default() };
 
@@ -156,7 +157,7 @@ impl Layout {
             layout.tasks = subtopologies
                 .iter()
                 .map(|subtopology| (subtopology.subtopology_id.clone(), counts.tasks(subtopology)))
-                .collect();
+                .collect_tree();
         }
         Ok(layout)
     }
@@ -218,7 +219,7 @@ impl<'a> Counts<'a> {
         // Kafka passes over the subtopologies until all are decided. The queue has the same order,
         // and so the same result, but revisits only those with a newly decided input.
         let mut queue: BTreeSet<(usize, usize)> =
-            (0..subtopologies.len()).map(|index| (0, index)).collect();
+            (0..subtopologies.len()).map(|index| (0, index)).collect_tree();
         let mut is_done = vec![false; subtopologies.len()];
         while let Some((pass, index)) = queue.pop_first() {
             let sources =
@@ -352,7 +353,7 @@ fn new_topic(topic: &TopicInfo, partitions: i32) -> NewTopic {
 
 /// Lists the first few names, or returns `None` if there are none.
 fn list_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
-    let names = Vec::from_iter(names.collect::<BTreeSet<_>>());
+    let names = Vec::from_iter(names.collect_tree::<BTreeSet<_>>());
     let (shown, rest) = names.split_at(names.len().min(NAMES_MAX));
     match rest.len() {
         _ if shown.is_empty() => None,

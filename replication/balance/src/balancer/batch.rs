@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::PartitionId;
 
@@ -47,7 +48,7 @@ impl QueuedMove {
 
 /// Returns the moves of a plan, the most urgent first.
 pub(super) fn queue(survey: &Survey<'_>, mut moves: Vec<Move>) -> Vec<QueuedMove> {
-    moves.sort_by_key(|planned| planned.reason);
+    moves.sort_shared_by_key(|planned| planned.reason);
     let queued = moves.into_iter().map(|Move { partition, to, bytes, reason }| {
         let (topic, partition) = survey.partitions[partition];
         let from = partition.replicas.clone();
@@ -184,7 +185,7 @@ pub(super) fn rebuild(
 
     let mut in_flight = InFlight::of(survey, settings);
     count_lagging(&mut in_flight, survey);
-    let moved: BTreeSet<_> = plan.moves.iter().map(|planned| planned.partition).collect();
+    let moved: BTreeSet<_> = plan.moves.iter().map(|planned| planned.partition).collect_tree();
     for &(index, id) in &survey.failed {
         let (topic, partition) = survey.partitions[index];
         // An eligible leader replica could be elected while it is still empty.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::controller::automatic_move;
 use millrace_replication::image::{Partition, Topic};
 use millrace_replication::placement::{self, Availability};
@@ -88,7 +89,7 @@ impl<'a> Survey<'a> {
             failed: FailedReplicas::new(),
             down: Vec::new(),
             lagging: Vec::new(),
-            reports: reports.collect(),
+            reports: reports.collect_tree(),
             holdings: BTreeMap::new(),
             restarting: BTreeSet::new(),
         };
@@ -195,11 +196,11 @@ impl<'a> Survey<'a> {
     fn add_nodes(&mut self, round: &Round, history: &mut History) {
         let drained = placement::drained_nodes(self.image);
         let epochs: BTreeMap<_, _> =
-            self.image.live_brokers().map(|broker| (broker.id, broker.epoch)).collect();
+            self.image.live_brokers().map(|broker| (broker.id, broker.epoch)).collect_tree();
 
         // A replica may be assigned to a node that is not registered, as after a restore.
         let absent = |&id| (id, Node::unregistered(id));
-        let mut nodes: BTreeMap<_, _> = self.holdings.keys().map(absent).collect();
+        let mut nodes: BTreeMap<_, _> = self.holdings.keys().map(absent).collect_tree();
         for node in placement::nodes(self.image, &round.full_dirs) {
             let placement::Node { id, rack, availability, .. } = node;
             nodes.insert(id, Node { rack, availability, ..Node::new(id) });

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::placement::Availability;
 
 use super::Reason;
@@ -79,7 +80,7 @@ impl<'a, 'c> Layer<'a, 'c> {
 
         let nodes: Vec<_> = (0..node_count).filter(has_share).collect();
         let mut layer = Self {
-            racks: nodes.iter().map(|node| layout.racks[*node]).collect(),
+            racks: nodes.iter().map(|node| layout.racks[*node]).collect_tree(),
             nodes,
             layout,
             unit,

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::placement::{Availability, assumed_racks};
 
 use super::{FailedReplicas, Goal, Move, Reason, Scope};
@@ -60,7 +61,7 @@ impl<'a> Layout<'a> {
     pub(super) fn new(cluster: &'a Cluster, failed: &'a FailedReplicas, goal: Goal) -> Self {
         let mut nodes = cluster.nodes.clone();
         let mut spaces: Vec<_> = cluster.nodes.iter().map(Space::of).collect();
-        let mut indexes: BTreeMap<_, _> = nodes.iter().map(|node| node.id).zip(0..).collect();
+        let mut indexes: BTreeMap<_, _> = nodes.iter().map(|node| node.id).zip(0..).collect_tree();
 
         // An unregistered node loses its replicas, unless the plan only drains other nodes.
         let role = if goal.scope == Scope::Drain { Role::Drained } else { Role::Leaving };

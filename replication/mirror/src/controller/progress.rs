@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::image::{Partition, Topic};
 use millrace_replication::{BrokerId, Image};
 use millrace_wire::{PartitionId, Uuid};
@@ -283,7 +284,7 @@ impl Reports {
         let topic_warnings = self.discovery.iter().flat_map(|discovery| &discovery.warnings);
         let group_warnings = self.groups.values().flat_map(|round| &round.warnings);
         Status {
-            warnings: topic_warnings.chain(group_warnings).cloned().collect(),
+            warnings: topic_warnings.chain(group_warnings).cloned().collect_tree(),
             is_compared: self.is_compared(image),
             partitions: partitions.collect(),
             groups_copied: self

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_config::describe::describe_stored_topic;
 use millrace_replication::BrokerId;
 use millrace_shard::metrics::details::{DEFAULT_SOURCE, setting};
@@ -28,7 +29,7 @@ pub(super) fn members(snapshot: &Snapshot, query: &Query) -> Result<Value, Query
         .flat_map(|(_, report)| &report.members)
         .filter(|member| query.matches(query.group.as_deref(), &member.group))
         .map(|member| ((&member.group, &member.member_id), member))
-        .collect();
+        .collect_tree();
 
     let page = query.page(members.into_values(), &[], |member| {
         let kind = if member.has_tasks { "subtopology" } else { "topic" };
@@ -78,7 +79,7 @@ fn topic_settings(snapshot: &Snapshot, query: &Query, topic: &str) -> Result<Val
 
     let mut rows: Vec<_> = described.iter().flatten().map(setting).collect();
     rows.retain(|setting| query.matches(None, &setting.name));
-    rows.sort_by_key(|setting| setting.source == DEFAULT_SOURCE);
+    rows.sort_shared_by_key(|setting| setting.source == DEFAULT_SOURCE);
     query.page(
         rows.iter(),
         &[],
@@ -95,7 +96,7 @@ pub(super) fn events(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
             events.into_iter().filter(|event| event.is_object() && is_selected(query, event));
         rows.extend(selected.map(|event| (id, event)));
     }
-    rows.sort_by(|(_, a), (_, b)| b["timestamp"].as_str().cmp(&a["timestamp"].as_str()));
+    rows.sort_shared_by(|(_, a), (_, b)| b["timestamp"].as_str().cmp(&a["timestamp"].as_str()));
 
     let page = query.page(rows.into_iter(), &[], |(id, event)| {
         let mut row = event.clone();

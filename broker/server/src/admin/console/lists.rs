@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_replication::image::{Partition, Topic};
@@ -50,7 +51,7 @@ fn selected_partitions<'a>(
     let affected: Option<BTreeSet<_>> = query.problem.as_ref().map(|id| {
         let problems = snapshot.problems().iter();
         let selected = problems.filter(|problem| problem.id == *id || problem.check.name() == id);
-        selected.flat_map(|problem| &problem.partitions).collect()
+        selected.flat_map(|problem| &problem.partitions).collect_tree()
     });
 
     let partitions = selected_topics(snapshot, query)

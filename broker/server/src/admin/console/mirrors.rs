@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_mirror::{Mirror, MirroredTopic};
 use millrace_replication::BrokerId;
 use millrace_status::report::{MirrorReport, MirroredPartitionReport};
@@ -72,7 +73,7 @@ pub(super) fn mirrors(snapshot: &Snapshot, query: &Query) -> Result<Value, Query
         let rows = rows(snapshot, &mirror.name);
         let parts = reports(snapshot, &mirror.name);
         let errors: BTreeSet<_> =
-            parts.iter().filter_map(|(_, part)| part.error.as_ref()).collect();
+            parts.iter().filter_map(|(_, part)| part.error.as_ref()).collect_tree();
 
         json!({
             "mirror": mirror.name,
@@ -95,7 +96,7 @@ pub(super) fn partitions(snapshot: &Snapshot, query: &Query) -> Result<Value, Qu
     let mirrors = selected(snapshot, query);
     let mut rows: Vec<_> = mirrors.iter().flat_map(|mirror| rows(snapshot, &mirror.name)).collect();
     rows.retain(|row| query.matches(query.topic.as_deref(), row.topic));
-    rows.sort_by_key(|row| row.error().is_none());
+    rows.sort_shared_by_key(|row| row.error().is_none());
 
     let columns: [Column<Row<'_>>; 2] = [("lag", Row::lag), ("bytes_per_second", Row::rate)];
     let page = query.page(rows.into_iter(), &columns, |row| {

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::str::FromStr;
 
+use millrace_collections::SharedSort as _;
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use serde_json::{Value, json};
@@ -107,13 +108,13 @@ impl Query {
     ) -> Result<Value, QueryError> {
         let mut rows: Vec<T> = rows.collect();
         if let Some((_, key)) = columns.iter().find(|(name, _)| *name == self.sort) {
-            rows.sort_by_key(|row| Reverse(key(row)));
+            rows.sort_shared_by_key(|row| Reverse(key(row)));
         } else if !self.sort.is_empty() {
             let columns = columns.iter().map(|(name, _)| *name).collect();
             return Err(QueryError::UnknownColumn { columns });
         }
         if self.internal_last {
-            rows.sort_by_key(|row| is_internal_topic(topic(row)));
+            rows.sort_shared_by_key(|row| is_internal_topic(topic(row)));
         }
 
         let page = rows.iter().skip(self.skip).take(self.limit).map(|row| {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use millrace_collections::CollectTree as _;
 use millrace_replication::BrokerId;
 use millrace_replication::image::{Partition, Topic};
 use millrace_shard::metrics::cluster::ClusterView;
@@ -109,7 +110,7 @@ impl Snapshot {
         let own_id = BrokerId(setup.node_id);
         let image = Arc::clone(&view.image);
 
-        let mut others: BTreeSet<_> = image.brokers().map(|broker| broker.id).collect();
+        let mut others: BTreeSet<_> = image.brokers().map(|broker| broker.id).collect_tree();
         others.extend(view.voters.iter().map(|voter| voter.id).chain(view.controller));
         // Registrations outlast their controllers, so they count only if the voters are unknown.
         if view.voters.is_empty() && !setup.manages_own_quorum() {
@@ -159,7 +160,7 @@ impl Snapshot {
     pub(super) fn details(&self) -> &Reports {
         self.details.get_or_init(|| {
             let own_id = BrokerId(self.setup.node_id);
-            let others = self.reports.keys().copied().filter(|id| *id != own_id).collect();
+            let others = self.reports.keys().copied().filter(|id| *id != own_id).collect_tree();
             let mut reports = self.detail_peers.reports(&self.setup, &self.view, &others);
             reports
                 .insert(own_id, Ok(Arc::new(report::build(&self.setup, ReportKind::Details, &[]))));

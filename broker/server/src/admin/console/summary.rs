@@ -1,5 +1,6 @@
 //! Renders `/cluster`: the nodes, the controller, the totals, and the problems that need attention.
 
+use millrace_collections::SharedSort as _;
 use millrace_replication::BrokerId;
 use millrace_replication::controller::is_internal_topic;
 use millrace_shard::settings::topic_config;
@@ -163,7 +164,7 @@ pub(super) fn checks(snapshot: &Snapshot, query: &Query) -> Result<Value, QueryE
     };
 
     let mut rows: Vec<_> = Check::ALL.iter().map(|&check| (check, result(check))).collect();
-    rows.sort_by_key(|(_, result)| *result != "failed");
+    rows.sort_shared_by_key(|(_, result)| *result != "failed");
     query.page(rows.into_iter(), &[], |(check, result)| {
         json!({
             "check": check.name(),

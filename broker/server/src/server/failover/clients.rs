@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use millrace_collections::CollectTree as _;
 use millrace_config::{ListenerSecurity, Statics, View};
 use millrace_replication::Image;
 use millrace_replication::image::Endpoint;
@@ -62,7 +63,7 @@ fn is_loopback(endpoint: &Endpoint) -> bool {
 /// Reports the certificates for clients that come from another CA than expected.
 pub(super) fn check_issuers(setup: &Setup, peers: &BTreeMap<i32, Reached>) -> Vec<FindingReport> {
     let listeners: BTreeMap<_, _> =
-        setup.tls_listeners().filter(|(name, _)| is_for_clients(setup, name)).collect();
+        setup.tls_listeners().filter(|(name, _)| is_for_clients(setup, name)).collect_tree();
 
     let mut findings = Vec::new();
     for (name, tls) in listeners {

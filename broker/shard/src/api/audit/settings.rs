@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_config::{TABLES, base_name};
 use millrace_mirror::protocol::{self, Action};
 use millrace_net::messages::alter_client_quotas::{
@@ -128,7 +129,7 @@ pub(super) fn replace(
 
         let current = changes.image.config(&target);
         let previous = current.into_iter().flat_map(|current| replaceable_settings(kind, current));
-        let mut settings: BTreeMap<_, _> = previous.map(|name| (name.clone(), None)).collect();
+        let mut settings: BTreeMap<_, _> = previous.map(|name| (name.clone(), None)).collect_tree();
         settings.extend(
             resource.configs.iter().map(|config| (config.name.clone(), config.value.as_deref())),
         );
@@ -204,6 +205,6 @@ fn entity_name(entity: &[EntityData]) -> String {
         None => format!("the default {}", part.entity_type),
     });
     let mut parts: Vec<_> = parts.collect();
-    parts.sort();
+    parts.sort_shared();
     shortened(&parts.join(" and "))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse,
 };
@@ -26,7 +27,7 @@ pub(super) fn create(
 
     let response = response.unwrap_or_default();
     let results: BTreeMap<_, _> =
-        response.topics.iter().map(|result| (&result.name, result)).collect();
+        response.topics.iter().map(|result| (&result.name, result)).collect_tree();
 
     for topic in &request.topics {
         let name = &topic.name;
@@ -46,8 +47,11 @@ pub(super) fn create(
             .map(|(label, count)| format!(", {label} {count}"));
 
         // If a setting is repeated, the last value wins.
-        let settings: BTreeMap<_, _> =
-            topic.configs.iter().map(|config| (&config.name, config.value.as_deref())).collect();
+        let settings: BTreeMap<_, _> = topic
+            .configs
+            .iter()
+            .map(|config| (&config.name, config.value.as_deref()))
+            .collect_tree();
         let settings = settings.into_iter().map(|(name, value)| {
             format!(", {name}={}", shown_value(ResourceType::Topic, name, value))
         });

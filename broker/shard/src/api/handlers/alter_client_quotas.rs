@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, EntityData, ResponseEntryData,
 };
@@ -16,8 +17,11 @@ impl Handler<'_> {
     pub(crate) fn alter_client_quotas(&mut self, to: &ReplyTo, mut body: AlterClientQuotasRequest) {
         let requested = body.entries.iter_mut().map(|entry| {
             // As in Kafka, only the last name that is given for each entity type counts.
-            let names: BTreeMap<_, _> =
-                entry.entity.drain(..).map(|part| (part.entity_type, part.entity_name)).collect();
+            let names: BTreeMap<_, _> = entry
+                .entity
+                .drain(..)
+                .map(|part| (part.entity_type, part.entity_name))
+                .collect_tree();
             // The entity is written back, because the response repeats it.
             let part = |(entity_type, entity_name)| EntityData { entity_type, entity_name };
             entry.entity.extend(names.clone().into_iter().map(part));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_authorizer::{Operation, ResourceKind};
+use millrace_collections::CollectTree as _;
 use millrace_config::describe;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
@@ -59,7 +60,7 @@ impl Handler<'_> {
     fn new_topic(&self, topic: CreatableTopic) -> NewTopic {
         // If a setting is repeated, the last value wins.
         let configs: BTreeMap<_, _> =
-            topic.configs.into_iter().map(|config| (config.name, config.value)).collect();
+            topic.configs.into_iter().map(|config| (config.name, config.value)).collect_tree();
         let assignments = topic.assignments.iter();
         let assignments = assignments.map(|assignment| {
             (assignment.partition_index, self.resolve_broker_ids(&assignment.broker_ids))

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::{Operation, ResourceKind};
+use millrace_collections::CollectTree as _;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_topic_partitions::{
@@ -49,10 +50,10 @@ impl Handler<'_> {
 
         let names: BTreeSet<&str> = if body.topics.is_empty() {
             let names = self.cx.image.topics_from(first_topic).map(|topic| &*topic.name);
-            names.filter(|name| self.network.can_see_topic(client, name)).collect()
+            names.filter(|name| self.network.can_see_topic(client, name)).collect_tree()
         } else {
             let names = body.topics.iter().map(|topic| topic.name.as_str());
-            names.filter(|name| *name >= first_topic).collect()
+            names.filter(|name| *name >= first_topic).collect_tree()
         };
 
         let mut response = DescribeTopicPartitionsResponse::default();

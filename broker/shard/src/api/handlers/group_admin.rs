@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::{Operation, ResourceKind};
+use millrace_collections::CollectTree as _;
 use millrace_groups::{GroupRequest, GroupResponse};
 use millrace_net::ErrorCode;
 use millrace_net::messages::delete_groups::{
@@ -89,7 +90,7 @@ impl Handler<'_> {
 
     pub(crate) fn delete_groups(&mut self, to: &ReplyTo, body: DeleteGroupsRequest) {
         // As in Kafka, a duplicated group gets a single result.
-        let names: BTreeSet<String> = body.groups_names.into_iter().collect();
+        let names: BTreeSet<String> = body.groups_names.into_iter().collect_tree();
         let requests = names.clone().into_iter().map(|group_id| GroupRequest::Delete { group_id });
         self.request_from_groups(to, requests, |handler, to, results| {
             let results = names.into_iter().zip(results).map(|(group_id, result)| {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use millrace_authorizer::Operation;
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -173,7 +174,7 @@ fn repeated_partitions(topics: &[ListOffsetsTopic]) -> BTreeMap<String, BTreeSet
         indexes.sort_unstable();
 
         let runs = indexes.chunk_by(i32::eq).filter(|run| run.len() > 1);
-        let indexes: BTreeSet<_> = runs.map(|run| run[0]).collect();
+        let indexes: BTreeSet<_> = runs.map(|run| run[0]).collect_tree();
         if !indexes.is_empty() {
             repeated.insert(entries[0].name.clone(), indexes);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::Operation;
+use millrace_collections::CollectTree as _;
 use millrace_sasl::Mechanism;
 use millrace_status::report::{LoginKind, LoginReport};
 
@@ -45,8 +46,9 @@ impl Handler<'_> {
         if self.network.may_cluster_quietly(to.client, Operation::Alter) {
             let valid = self.cx.image.delegation_tokens();
             let valid = valid.filter(|token| token.expiration_timestamp > self.cx.now.wall.0);
-            for owner in
-                valid.filter_map(|token| token.owner.strip_prefix("User:")).collect::<BTreeSet<_>>()
+            for owner in valid
+                .filter_map(|token| token.owner.strip_prefix("User:"))
+                .collect_tree::<BTreeSet<_>>()
             {
                 add(LoginKind::DelegationToken, owner, "");
             }

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use millrace_authorizer::{Operation, ResourceKind};
+use millrace_collections::CollectTree as _;
 use millrace_io::slab::Key;
 use millrace_net::ErrorCode;
 use millrace_net::messages::describe_cluster::DescribeClusterBroker as Node;
@@ -114,7 +115,7 @@ impl Handler<'_> {
                 self.network.can_see_topic(to.client, name) && self.may_create(to.client, name)
             })
             .cloned()
-            .collect()
+            .collect_tree()
     }
 
     /// Describes the image. The topics in `missing` are reported without a leader.

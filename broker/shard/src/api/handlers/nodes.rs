@@ -1,6 +1,7 @@
 //! The controller's APIs for nodes: the registration of brokers and controllers, broker heartbeats
 //! and blocks of producer ids. Source: KIP-631, KIP-730, KIP-858, KIP-919.
 
+use millrace_collections::CollectTree as _;
 use millrace_io::ShardId;
 use millrace_logging::target;
 use millrace_net::ErrorCode;
@@ -146,7 +147,7 @@ impl Handler<'_> {
         };
         let reports = body.replica_states.iter().filter_map(report).collect();
         let unreachable = body.unreachable_brokers.into_iter().map(BrokerId).collect();
-        let full_dirs = body.nearly_full_log_dirs.into_iter().collect();
+        let full_dirs = body.nearly_full_log_dirs.into_iter().collect_tree();
         let slow_followers = body
             .slow_followers
             .iter()

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use millrace_collections::CollectTree as _;
 use millrace_net::ErrorCode;
 use millrace_net::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
@@ -90,8 +91,12 @@ impl Handler<'_> {
         let mut users = counts(body.users.into_iter().flatten().map(|user| user.name));
         // A request that names no user describes all of them.
         if users.is_empty() {
-            users =
-                self.cx.image.scram_credentials().map(|record| (record.name.clone(), 1)).collect();
+            users = self
+                .cx
+                .image
+                .scram_credentials()
+                .map(|record| (record.name.clone(), 1))
+                .collect_tree();
         }
 
         let results =
@@ -137,6 +142,6 @@ pub(super) fn users_refused(
 ) -> AlterUserScramCredentialsResponse {
     let deleted = body.deletions.iter().map(|deletion| &deletion.name);
     let users: BTreeSet<_> =
-        deleted.chain(body.upsertions.iter().map(|upsertion| &upsertion.name)).collect();
+        deleted.chain(body.upsertions.iter().map(|upsertion| &upsertion.name)).collect_tree();
     altered(users.into_iter().map(|user| (user.clone(), (error_code, None))))
 }

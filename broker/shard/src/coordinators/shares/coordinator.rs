@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use millrace_collections::CollectTree as _;
 use millrace_config::{View, setting};
 use millrace_io::slab::Key;
 use millrace_io::ticket::Ticket;
@@ -149,7 +150,7 @@ impl CoordinatorsMut<'_> {
     }
 
     pub(super) fn delete_share_topics(&mut self, delta: &ImageDelta) {
-        let deleted: BTreeSet<_> = delta.deleted_topics.iter().map(|topic| topic.id).collect();
+        let deleted: BTreeSet<_> = delta.deleted_topics.iter().map(|topic| topic.id).collect_tree();
         if deleted.is_empty() {
             return;
         }

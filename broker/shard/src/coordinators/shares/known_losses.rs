@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_collections::CollectTree as _;
 use millrace_net::{ApiKey, Message, Request};
 use millrace_replication::Image;
 use millrace_replication::loss::Losses;
@@ -55,7 +56,7 @@ impl<R: StateApi> WithKnownLosses<R> {
             let id = PartitionId::new(key.topic, key.partition);
             Some((id, last_loss(image, id)?))
         });
-        Self { body: R::from_requests(requests), losses: KnownLosses(losses.collect()) }
+        Self { body: R::from_requests(requests), losses: KnownLosses(losses.collect_tree()) }
     }
 }
 
@@ -67,7 +68,7 @@ impl<R: Message> Message for WithKnownLosses<R> {
     fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
         let body = R::decode(reader, version)?;
         // As in Kafka, other trailing bytes are no error. No broker names more losses than calls.
-        let losses = std::iter::from_fn(|| decode_loss(reader).ok()).take(SENT_MAX).collect();
+        let losses = std::iter::from_fn(|| decode_loss(reader).ok()).take(SENT_MAX).collect_tree();
         Ok(Self { body, losses: KnownLosses(losses) })
     }
 

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::Offset;
 use millrace_io::{Now, ShardId};
 use millrace_logging::target;
@@ -62,7 +63,7 @@ impl CoordinatorsMut<'_> {
         let round = self.state.transactions.inquiry.round + 1;
         let next = Inquiry {
             round,
-            suspects: late.keys().copied().collect(),
+            suspects: late.keys().copied().collect_tree(),
             coordinated: BTreeMap::new(),
         };
         let Inquiry { suspects, coordinated, .. } =
@@ -152,7 +153,7 @@ impl CoordinatorsMut<'_> {
     pub(crate) fn report_transactions(&mut self, to: ShardId, round: u64) {
         let hosted = self.state.txns.hosted.values().map(|hosted| &hosted.coordinator);
         if hosted.clone().all(TxnCoordinator::is_loaded) {
-            let coordinated = hosted.flat_map(TxnCoordinator::open_producers).collect();
+            let coordinated = hosted.flat_map(TxnCoordinator::open_producers).collect_tree();
             self.cx.send(to, CoordinatorMessage::OpenTransactions(round, coordinated));
         }
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use millrace_balance::balancer::{
     Action, Balancer, Change, Mode, Outcome, Round, SETTLING_ROUNDS, Settings, Status, Waiting,
 };
+use millrace_collections::CollectTree as _;
 use millrace_io::{Now, Work};
 use millrace_logging::target;
 use millrace_replication::controller::{ClusterState, Leases};
@@ -83,7 +84,11 @@ impl Controller {
             settings,
             image: Arc::clone(state.image()),
             full_dirs: state.full_dirs(),
-            reports: host.reports.iter().map(|(id, report)| (*id, report.bytes.clone())).collect(),
+            reports: host
+                .reports
+                .iter()
+                .map(|(id, report)| (*id, report.bytes.clone()))
+                .collect_tree(),
         };
 
         host.has_begun = true;

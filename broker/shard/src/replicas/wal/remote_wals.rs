@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::Offset;
 use millrace_io::ShardId;
 
@@ -131,7 +132,7 @@ impl RemoteWals {
             .map(|partition| LogInDir { dir: partition.log_dir, id: partition.id })
             .collect();
         let dirs = 0..cx.setup.log_dirs.len();
-        let mut owners: BTreeSet<ShardId> = dirs.map(|dir| owner_of_wal(cx, dir)).collect();
+        let mut owners: BTreeSet<ShardId> = dirs.map(|dir| owner_of_wal(cx, dir)).collect_tree();
         owners.remove(&cx.id);
 
         for owner in owners {

@@ -18,6 +18,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use millrace_blocks::block::BLOCK_BYTES;
+use millrace_collections::CollectTree as _;
 use millrace_engine::scrub::{Boundary, CRC_MISMATCH, Damage, Repair, Scrub, SegmentExtent};
 use millrace_engine::segment::{SKIP_SUFFIX, file_name, log_name};
 use millrace_engine::{BatchIter, BatchView, Log, Offset, SpaceUse};
@@ -370,7 +371,7 @@ impl ScrubberMut<'_> {
     /// Queues the partitions of a pass, without what the previous process has verified.
     fn begin_pass(&mut self, cx: &Context, stored: Option<Progress>) {
         let ids: BTreeSet<_> =
-            self.replicas.partitions().iter().map(|partition| partition.id).collect();
+            self.replicas.partitions().iter().map(|partition| partition.id).collect_tree();
         let start = |id| match stored {
             Some(stored) if id < stored.id => None,
             Some(stored) if id == stored.id => Some((id, stored.base)),

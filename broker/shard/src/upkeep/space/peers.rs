@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::CollectTree as _;
 use millrace_engine::Offset;
 use millrace_io::Mono;
 use millrace_net::messages::api_versions::{
@@ -77,7 +78,7 @@ impl Peers {
         received.at = cx.now.mono;
         if let Some(arriving) = report.arriving {
             let id = |replica: &ArrivingReplica| PartitionId::new(replica.topic_id, replica.index);
-            received.arriving = arriving.iter().map(id).collect();
+            received.arriving = arriving.iter().map(id).collect_tree();
         }
         std::mem::replace(&mut received.disks, report.disks) != received.disks
     }

@@ -14,6 +14,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
+use millrace_collections::SharedSort as _;
 use millrace_engine::{Eviction, Offset, SegmentUsage};
 use millrace_wire::{PartitionId, Uuid};
 
@@ -155,7 +156,7 @@ fn topics(logs: &Logs) -> BTreeMap<Uuid, Topic> {
         .iter()
         .flat_map(|(id, segments)| segments.iter().rev().skip(1).map(|segment| (id.topic, segment)))
         .collect();
-    sealed.sort_by_key(|(_, segment)| Reverse(segment.written_ms));
+    sealed.sort_shared_by_key(|(_, segment)| Reverse(segment.written_ms));
     let recent_bytes = sealed.iter().map(|(_, segment)| segment.bytes).sum::<u64>() / RECENT_PARTS;
 
     let mut remaining = recent_bytes;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use millrace_cli_base::error::CliError;
 use millrace_cli_base::output::{self, Output, grouped, table};
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_engine::Codec;
 use serde_json::{Value, json};
 
@@ -263,13 +264,13 @@ impl Report<'_> {
             .map_while(Codec::from_id)
             .map(|codec| (codec.name(), self.percent(|batch| batch.header.codec() == Ok(codec))))
             .filter(|(_, percent)| *percent > 0.0)
-            .collect()
+            .collect_tree()
     }
 
     /// Returns the 10th, 50th and 90th percentile of the stored size of a batch.
     fn batch_bytes(&self) -> [usize; 3] {
         let mut batches: Vec<_> = self.sample.batches().collect();
-        batches.sort_by_key(|(batch, _)| batch.bytes.len());
+        batches.sort_shared_by_key(|(batch, _)| batch.bytes.len());
 
         [0.1, 0.5, 0.9].map(|quantile| {
             let mut remaining = self.sample.total(|_| 1) * quantile;

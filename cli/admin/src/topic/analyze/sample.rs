@@ -13,6 +13,7 @@ use millrace_cli_base::offsets::{EARLIEST, LATEST, available_offsets};
 use millrace_cli_base::output;
 use millrace_cli_base::progress::Progress;
 use millrace_cli_base::selector::indexes;
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_engine::validate::DECOMPRESSED_BYTES_MAX;
 use millrace_engine::{BatchEnd, BatchHeader, BatchIter, BatchView, Codec, OpenBatch};
 use millrace_net::messages::metadata::MetadataResponseTopic;
@@ -111,7 +112,7 @@ impl Sample {
         let mut progress = Progress::new();
         let (topic, ranges, observed) = observe(cluster, name, duration, &mut progress)?;
         let offsets: BTreeMap<_, _> =
-            ranges.iter().map(|(index, range)| (*index, length(range))).collect();
+            ranges.iter().map(|(index, range)| (*index, length(range))).collect_tree();
         let chosen = choose(&offsets, PARTITIONS_MAX);
 
         let mut partitions = Vec::new();
@@ -236,7 +237,7 @@ fn observe(
     let (starts, _) = available_offsets(cluster, &topic, &indexes(&topic), EARLIEST)?;
     let ranges_from = |firsts: &BTreeMap<i32, i64>| -> Ranges {
         let first = |index: &i32| Some(*firsts.get(index)?.max(starts.get(index)?));
-        ends.iter().filter_map(|(index, end)| Some((*index, first(index)?..*end))).collect()
+        ends.iter().filter_map(|(index, end)| Some((*index, first(index)?..*end))).collect_tree()
     };
     let arrived = ranges_from(&before);
     if duration.is_zero() || arrived.values().all(Range::is_empty) {
@@ -253,9 +254,9 @@ fn choose(offsets: &BTreeMap<i32, u64>, count_max: usize) -> BTreeMap<i32, f64> 
     let active = offsets.iter().filter(|(_, count)| **count > 0);
     let mut active: Vec<_> = active.map(|(index, count)| (*index, *count as f64)).collect();
     if active.len() <= count_max {
-        return active.into_iter().collect();
+        return active.into_iter().collect_tree();
     }
-    active.sort_by(|a, b| a.1.total_cmp(&b.1));
+    active.sort_shared_by(|a, b| a.1.total_cmp(&b.1));
 
     let step = sum(offsets) / count_max as f64;
     let mut until_next = step / 2.0;

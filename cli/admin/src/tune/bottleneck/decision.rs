@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millrace_collections::{CollectTree as _, SharedSort as _};
 use millrace_status::report::TopicUsage;
 use millrace_status::rules::BatchRates;
 
@@ -103,7 +104,7 @@ pub(super) fn decide(nodes: &[NodeLoad]) -> Vec<Bottleneck> {
         ranked.extend(candidates.into_iter().filter_map(|(rank, found)| Some((rank, found?))));
     }
 
-    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.sort_shared_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, found)| found).collect()
 }
 
@@ -259,7 +260,7 @@ fn network(node: &NodeLoad) -> Option<Bottleneck> {
     }
 
     let mut hosts: Vec<_> = by_host.into_iter().collect();
-    hosts.sort_by(|a, b| b.1.total_cmp(&a.1));
+    hosts.sort_shared_by(|a, b| b.1.total_cmp(&a.1));
     let named: Vec<_> = hosts.iter().take(HOSTS_MAX).map(|(host, _)| *host).collect();
     let evidence = format!(
         "Node {} nearly always waits for data in transit to or from {}{}. Those connections carry {}.",
@@ -286,7 +287,7 @@ fn limit(node: &NodeLoad) -> Option<Bottleneck> {
     let shortages =
         node.shortages.iter().filter(|(name, _)| !OTHER_SHORTAGES.contains(&name.as_str()));
     let descriptions: BTreeSet<_> =
-        shortages.map(|(_, description)| description.as_str()).collect();
+        shortages.map(|(_, description)| description.as_str()).collect_tree();
     if descriptions.is_empty() {
         return None;
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use indicatif::DecimalBytes;
+use millrace_collections::CollectTree as _;
 use millrace_status::report::{ConnectionUsage, TopicUsage, UsageReport};
 
 /// What a node did while it was watched.
@@ -93,7 +94,7 @@ impl NodeLoad {
             disks: disks.collect(),
             connections: connections(samples, elapsed_ns),
             topics: last.traffic.clone(),
-            shortages: shortages.collect(),
+            shortages: shortages.collect_tree(),
             append_ms: growth(|sample| sample.append_ns)
                 / growth(|sample| sample.append_count).max(1.0)
                 / 1e6,

@@ -117,6 +117,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-tier",
             "millrace-tls",
             "millrace-transactions",
+            "millrace-turns",
             "millrace-uring",
             "millrace-wire",
         ],
@@ -153,6 +154,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "millrace-wire",
         ],
     ),
+    ("broker/turns", &["millrace-io", "millrace-shard", "millrace-uring"]),
     (
         "cli/admin",
         &[

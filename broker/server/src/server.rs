@@ -13,7 +13,6 @@ mod memory;
 mod shard_cpu;
 mod store;
 mod token_keys;
-mod turns;
 mod watchdog;
 
 use std::io;
@@ -35,6 +34,7 @@ use millrace_shard::shared::memory::Memory;
 use millrace_shard::shared::shard_loads::ShardLoads;
 use millrace_shard::shared::wakeups::Wakeups;
 use millrace_shard::{MessageBatch, Shard};
+use millrace_turns::ShardSlots;
 use millrace_uring::{
     AppendPolicy, Backend, DirectoryLock, Driver, DriverConfig, Shards, StopHandle, start_shards,
     sys,
@@ -46,7 +46,6 @@ use self::cpus::{PinnedCpus, decompression_jobs, handshake_jobs, helper_threads,
 use self::directories::{Directories, DirectoryError};
 use self::keystores::ListenerTlsError;
 use self::token_keys::JwksError;
-use self::turns::ShardSlots;
 use self::watchdog::Observations;
 use crate::admin::MetricSources;
 
@@ -149,6 +148,7 @@ struct Launch {
     token_keys: token_keys::Listeners,
     store: store::Store,
     slots: ShardSlots,
+    observations: Arc<Observations>,
     /// Shard 0 sets this before the barrier.
     bound: OnceLock<Result<Bound, AddressError>>,
     /// The main thread sets this before the barrier.
@@ -168,15 +168,16 @@ impl Launch {
         let Some(Ok(Bound { setup, .. })) = self.bound.get() else { return Ok(()) };
 
         self.store.attach(&mut driver)?;
-        let shard = Shard::new(id, Arc::clone(setup), self.machine.seed);
+        let mut shard = Shard::new(id, Arc::clone(setup), self.machine.seed);
+        shard.set_disk_budgets(self.observations.budgets(setup.log_dirs.len()));
         setup.shared.shard_counters[usize::from(id.0)].get_or_init(|| shard.counters());
 
-        let result = self.slots.run(shard, driver);
-        if result.is_err() {
-            // The other shards cannot serve without this one and would wait for it forever.
-            self.stop.get().expect("the handle is set before the barrier").stop();
-        }
-        result
+        let finished = self.slots.run(shard, driver);
+        let Some(reason) = finished.failure() else { return Ok(()) };
+
+        // The other shards cannot serve without this one and would wait for it forever.
+        self.stop.get().expect("the handle is set before the barrier").stop();
+        Err(ServerError::Shard(reason.to_owned()))
     }
 
     fn bind(&self, driver: &mut Driver<MessageBatch>) -> Result<Bound, AddressError> {
@@ -232,7 +233,8 @@ impl Server {
             tls,
             token_keys,
             store,
-            slots: ShardSlots::new(shards, Arc::clone(&observations)),
+            slots: ShardSlots::new(shards, observations.clone()),
+            observations: Arc::clone(&observations),
             bound: OnceLock::new(),
             stop: OnceLock::new(),
             // Every shard and this thread wait at the barrier.

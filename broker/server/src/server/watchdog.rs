@@ -18,6 +18,7 @@ use millrace_logging::target;
 use millrace_shard::health::{Sample, StallDetector, StallTimeout, Stalls, space_interval_ms};
 use millrace_shard::setup::Setup;
 use millrace_shard::{DiskSpace, Shard};
+use millrace_turns::Observer;
 use millrace_uring::{DirectoryLock, FilePool, ShardMonitor, Shards, sys};
 use tracing::warn;
 
@@ -145,13 +146,23 @@ impl Observations {
         self.budgets[..count].to_vec()
     }
 
-    /// Returns a number above 0 that increases with each update.
-    pub(super) fn version(&self) -> u64 {
+    fn update(&self, change: impl FnOnce(&mut Snapshot)) {
+        change(&mut self.lock());
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Snapshot> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Observer for Observations {
+    fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
     #[cold]
-    pub(super) fn report_to(&self, shard: &mut Shard) {
+    fn report_to(&self, shard: &mut Shard) {
         let Snapshot { dirs, stalls } = self.lock().clone();
         let log_dirs = &dirs[..shard.setup().log_dirs.len()];
 
@@ -161,15 +172,6 @@ impl Observations {
         for (index, _) in dirs.iter().enumerate().filter(|(_, dir)| dir.is_unmounted) {
             shard.lose_dir(index);
         }
-    }
-
-    fn update(&self, change: impl FnOnce(&mut Snapshot)) {
-        change(&mut self.lock());
-        self.version.fetch_add(1, Ordering::Release);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Snapshot> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

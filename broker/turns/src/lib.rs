@@ -1,4 +1,9 @@
 //! The event loop of a shard's thread. The thread also runs turns inline for idle shards.
+//!
+//! The generic code of the driver is compiled here, so this crate is optimized for speed, whereas
+//! the rest of the server is optimized for size.
+
+#![forbid(unsafe_code)]
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -7,8 +12,14 @@ use millrace_io::{Completion, Mono, Now, Op, ShardId};
 use millrace_shard::{MessageBatch, Shard};
 use millrace_uring::{Driver, InlineRunner, sys};
 
-use super::ServerError;
-use super::watchdog::Observations;
+/// Observes the disks and the shards from other threads.
+pub trait Observer: Send + Sync {
+    /// Returns a number above 0 that increases with each new observation.
+    fn version(&self) -> u64;
+
+    /// Passes the latest observations to a shard.
+    fn report_to(&self, shard: &mut Shard);
+}
 
 /// A deadline that has passed, so that the driver does not sleep.
 const AT_ONCE: Option<Mono> = Some(Mono(0));
@@ -16,36 +27,31 @@ const AT_ONCE: Option<Mono> = Some(Mono(0));
 /// Holds all shards. The locks are never contended, because the drivers let only one thread at a
 /// time run a shard's turn.
 #[derive(Clone)]
-pub(super) struct ShardSlots {
+pub struct ShardSlots {
     /// One slot per shard. A slot is occupied while its shard is running.
     all: Arc<[Mutex<Option<ShardSlot>>]>,
-    observations: Arc<Observations>,
+    observer: Arc<dyn Observer>,
 }
 
 struct ShardSlot {
     shard: Shard,
-    observations: Arc<Observations>,
+    observer: Arc<dyn Observer>,
     /// The version of the observations that the shard has.
     reported_version: u64,
 }
 
 impl ShardSlots {
-    pub(super) fn new(shards: u16, observations: Arc<Observations>) -> Self {
-        Self { all: (0..shards).map(|_| Mutex::new(None)).collect(), observations }
+    /// Creates an empty slot for each shard.
+    pub fn new(shards: u16, observer: Arc<dyn Observer>) -> Self {
+        Self { all: (0..shards).map(|_| Mutex::new(None)).collect(), observer }
     }
 
-    /// Runs a shard on this thread until it finishes. Returns the reason as an error if the shard
-    /// failed.
-    pub(super) fn run(
-        &self,
-        mut shard: Shard,
-        mut driver: Driver<MessageBatch>,
-    ) -> Result<(), ServerError> {
+    /// Runs a shard on this thread until it finishes. Returns the finished shard.
+    pub fn run(&self, shard: Shard, mut driver: Driver<MessageBatch>) -> Shard {
         let id = driver.shard();
         let limits = Arc::clone(&shard.setup().shared.limits);
-        shard.set_disk_budgets(self.observations.budgets(shard.setup().log_dirs.len()));
-        let observations = Arc::clone(&self.observations);
-        *self.lock(id) = Some(ShardSlot { shard, observations, reported_version: 0 });
+        let observer = Arc::clone(&self.observer);
+        *self.lock(id) = Some(ShardSlot { shard, observer, reported_version: 0 });
         if self.all.len() > 1 {
             driver.enable_inline_turns(self.inline_turn());
         }
@@ -98,10 +104,7 @@ impl ShardSlots {
             driver.turn(&mut ops, AT_ONCE, &mut completions);
         }
 
-        match finished.failure() {
-            Some(reason) => Err(ServerError::Shard(reason.to_owned())),
-            None => Ok(()),
-        }
+        finished
     }
 
     /// Returns the callbacks with which a driver runs a turn of another, sleeping shard.
@@ -132,10 +135,10 @@ impl ShardSlot {
     ) -> Option<Mono> {
         // An observation may end the shard, which then needs this turn to notify the others.
         let was_running = !self.shard.is_finished();
-        let version = self.observations.version();
+        let version = self.observer.version();
         if version != self.reported_version {
             self.reported_version = version;
-            self.observations.report_to(&mut self.shard);
+            self.observer.report_to(&mut self.shard);
         }
 
         let shard = &mut self.shard;

@@ -63,7 +63,7 @@ pub use names::{TopicNameError, check_topic_name, is_internal_topic};
 pub use partitions::{NewPartitions, create_partitions};
 pub use quotas::{AlterQuota, CLIENT_ID, IP, USER, alter_client_quotas};
 pub use reassignment::{FactorChange, Reassignment, alter_reassignments};
-pub use recovery::plan_recovery;
+pub use recovery::{plan_delayed_reassignments, plan_recovery};
 pub use registration::{RegistrationRequest, register, unregister_broker};
 pub use scram::{UserResponses, alter_scram_credentials};
 pub use tokens::{

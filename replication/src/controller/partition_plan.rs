@@ -196,11 +196,27 @@ impl<'a> PartitionPlan<'a> {
         if isr.is_empty() || !awaited.iter().all(|id| isr.contains(id)) {
             return;
         }
+        if self.may_remove_last_copy(&isr) {
+            return;
+        }
 
         self.isr = isr;
         self.replicas = replicas;
         self.adding.clear();
         self.removing.clear();
+    }
+
+    /// Whether a replica that is being removed may have records that all of `remaining` lack.
+    ///
+    /// A broker that is down counts until it is unregistered, because a damaged replica usually
+    /// leads for that very reason. A replica that has never caught up does not count.
+    fn may_remove_last_copy(&self, remaining: &[BrokerId]) -> bool {
+        let is_damaged = |id: &BrokerId| self.state.is_damaged(self.topic, self.old, *id);
+        let may_be_complete = |id: &BrokerId| {
+            let is_copying = self.old.adding_replicas.contains(id) && !self.old.isr.contains(id);
+            !is_damaged(id) && !is_copying && self.state.image().broker(*id).is_some()
+        };
+        remaining.iter().all(is_damaged) && self.removing.iter().any(may_be_complete)
     }
 
     /// Returns the replicas outside the ISR that have all committed records. Such replicas exist

@@ -8,6 +8,7 @@
 //! - A follower that has committed records which the leader lacks replaces that leader.
 //! - A replica that cannot write leaves the ISR, unless no other member can lead.
 //! - A replica that lacks records leaves the ISR and is not eligible, if a member without known damage can lead.
+//! - A reassignment that would keep only damaged replicas in sync waits, and completes when one is repaired.
 //!
 //! Source: the unclean recovery that KIP-966 proposes.
 
@@ -33,8 +34,11 @@ const CHECK_MS: u64 = 400;
 pub(super) struct Reports {
     /// Each report with the broker epoch of its sender.
     by_partition: BTreeMap<PartitionId, BTreeMap<BrokerId, (i64, ReplicaReport)>>,
-    /// The replicas that have reported damage. A candidate does so in an additional, earlier report.
+    /// The replicas that report corrupt or missing records, in any leader epoch. A candidate does so
+    /// in an additional, earlier report.
     damaged: BTreeSet<(PartitionId, BrokerId)>,
+    /// The partitions whose reassignment may have waited because of damage.
+    delayed: BTreeSet<PartitionId>,
     /// Since when an election has waited for missing reports, ms.
     waiting_since: BTreeMap<PartitionId, u64>,
     /// Partitions without a leader whose last ISR member has restarted uncleanly.
@@ -49,7 +53,8 @@ impl ClusterState {
             return;
         }
 
-        self.reports.damaged.retain(|(_, id)| *id != broker);
+        let replaced = self.reports.damaged.extract_if(.., |(_, id)| *id == broker);
+        self.reports.delayed.extend(replaced.map(|(key, _)| key));
         self.reports.by_partition.retain(|_, replicas| {
             replicas.remove(&broker);
             !replicas.is_empty()
@@ -61,14 +66,20 @@ impl ClusterState {
                 .partition(key)
                 .is_some_and(|(_, partition)| partition.replicas.contains(&broker))
             {
-                if report.condition == Condition::Damaged {
+                if matches!(report.condition, Condition::Damaged | Condition::Incomplete) {
                     self.reports.damaged.insert((key, broker));
+                    self.reports.delayed.insert(key);
                 }
                 self.reports.by_partition.entry(key).or_default().insert(broker, (epoch, report));
                 // This makes the next `plan_recovery` evaluate the report at once.
                 self.reports.next_check_ms = 0;
             }
         }
+    }
+
+    /// Whether a replica's latest reports show corrupt or missing records.
+    pub(super) fn is_damaged(&self, topic: &Topic, partition: &Partition, id: BrokerId) -> bool {
+        self.reports.damaged.contains(&(PartitionId::new(topic.id, partition.index), id))
     }
 
     /// Defers the election of `broker`, which may have lost records, wherever it is the last ISR member.
@@ -203,6 +214,32 @@ pub fn plan_recovery(state: &mut ClusterState, now_ms: u64, timeout_ms: u64) -> 
     records
 }
 
+/// Returns the records that complete the reassignments which need no longer wait because of damage.
+/// A repair in place changes no ISR, so nothing else would complete them.
+///
+/// The same records are returned until they are applied, so the caller may wait for leases.
+pub fn plan_delayed_reassignments(state: &mut ClusterState) -> Vec<Record> {
+    let mut delayed = std::mem::take(&mut state.reports.delayed);
+    delayed.retain(|key| {
+        state.partition(*key).is_some_and(|(_, partition)| !partition.removing_replicas.is_empty())
+    });
+
+    let completions = delayed.iter().filter_map(|key| {
+        let (topic, partition) = state.partition(*key)?;
+        // The election of a leader completes the reassignment too.
+        if partition.leader == BrokerId::NONE {
+            return None;
+        }
+        let change =
+            PartitionPlan::new(state, topic, partition, BrokerTransition::None).record()?;
+        change.removing_replicas.is_some().then_some(Record::PartitionChange(change))
+    });
+    let records = completions.take(ELECTIONS_PER_BALANCE_MAX).collect();
+
+    state.reports.delayed = delayed;
+    records
+}
+
 /// Whether no replica is known to have every committed record.
 fn is_orphaned(state: &ClusterState, partition: &Partition) -> bool {
     match partition.isr[..] {
@@ -303,8 +340,7 @@ fn elect_by_logs(
     }
 
     let best = state.best_reported(topic, partition, Condition::Candidate)?;
-    let key = PartitionId::new(topic.id, partition.index);
-    let is_damaged = |id| state.reports.damaged.contains(&(key, id));
+    let is_damaged = |id| state.is_damaged(topic, partition, id);
     if !is_damaged(best) {
         return Some(best);
     }

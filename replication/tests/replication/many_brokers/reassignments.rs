@@ -1,6 +1,8 @@
 //! Tests partition reassignments. A partition's state is written as `leader | ISR | ELR`.
 
+use millrace_replication::BrokerId;
 use millrace_replication::controller::*;
+use millrace_replication::report::{Condition, LogSummary, ReplicaReport};
 
 use crate::many_brokers::rig::{Cluster, Elr, ids};
 
@@ -26,7 +28,7 @@ fn reassign(cluster: &mut Cluster, request: Reassignment) -> i16 {
 /// Returns the partition's replicas, adding replicas and removing replicas.
 fn replica_sets(cluster: &Cluster) -> (Vec<i32>, Vec<i32>, Vec<i32>) {
     let partition = cluster.partition("t", 0);
-    let numbers = |ids: &[millrace_replication::BrokerId]| ids.iter().map(|id| id.0).collect();
+    let numbers = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect();
     (
         numbers(&partition.replicas),
         numbers(&partition.adding_replicas),
@@ -90,6 +92,75 @@ fn fewer_replicas_wait_for_all_that_stay() {
     let change = cluster.isr_change("t", &[1, 2, 3]);
     assert_eq!(cluster.alter(1, change).unwrap_err().code(), 108);
     assert_eq!(cluster.leader_isr_elr("t"), "2 | 2 3 | ");
+}
+
+/// Replaces a broker's reports with one in `condition`, or with none.
+fn report(cluster: &mut Cluster, id: i32, condition: Option<Condition>) {
+    let report = condition.map(|condition| ReplicaReport {
+        topic: cluster.state.image().topic("t").unwrap().id,
+        partition: 0,
+        leader_epoch: cluster.partition("t", 0).leader_epoch,
+        condition,
+        log: LogSummary::default(),
+    });
+    cluster.state.set_reports(BrokerId(id), cluster.epoch(id), report.into_iter().collect());
+}
+
+/// Completes the reassignments that the reports no longer delay.
+fn check_reports(cluster: &mut Cluster) {
+    let records = plan_delayed_reassignments(&mut cluster.state);
+    cluster.apply(&records);
+}
+
+/// Returns a cluster in which the damaged broker 1 leads, and broker 2 is in sync.
+fn with_damaged_leader() -> Cluster {
+    let mut cluster = Cluster::of(Elr::Off, &[1, 2, 3]);
+    cluster.create("t", &[&[1, 2]]);
+    report(&mut cluster, 1, Some(Condition::Damaged));
+    cluster
+}
+
+#[test]
+fn intact_replica_stays_until_the_remaining_one_is_repaired() {
+    let mut cluster = with_damaged_leader();
+    assert_eq!(reassign(&mut cluster, to(&[1])), 0);
+    check_reports(&mut cluster);
+    assert_eq!(replica_sets(&cluster), (vec![1, 2], vec![], vec![2]));
+
+    report(&mut cluster, 1, None);
+    check_reports(&mut cluster);
+    assert_eq!(replica_sets(&cluster), (vec![1], vec![], vec![]));
+}
+
+#[test]
+fn intact_replica_stays_while_its_broker_is_down() {
+    let mut cluster = with_damaged_leader();
+    cluster.fence(2);
+
+    reassign(&mut cluster, to(&[1]));
+    check_reports(&mut cluster);
+    assert_eq!(replica_sets(&cluster), (vec![1, 2], vec![], vec![2]));
+}
+
+#[test]
+fn reassignment_does_not_wait_for_a_replica_that_is_damaged_too() {
+    let mut cluster = with_damaged_leader();
+    reassign(&mut cluster, to(&[1]));
+
+    report(&mut cluster, 2, Some(Condition::Damaged));
+    check_reports(&mut cluster);
+    assert_eq!(replica_sets(&cluster), (vec![1], vec![], vec![]));
+}
+
+#[test]
+fn reassignment_does_not_wait_for_a_replica_that_has_never_caught_up() {
+    let mut cluster = Cluster::of(Elr::Off, &[1, 2]);
+    cluster.create("t", &[&[1]]);
+    report(&mut cluster, 1, Some(Condition::Damaged));
+    reassign(&mut cluster, to(&[1, 2]));
+
+    reassign(&mut cluster, to(&[1]));
+    assert_eq!(replica_sets(&cluster), (vec![1], vec![], vec![]));
 }
 
 #[test]

@@ -430,6 +430,12 @@ impl Controller {
             return Some((recovery, Cause::ReplicaReport));
         }
 
+        let completions = controller::plan_delayed_reassignments(&mut brokers.state);
+        let leases = &mut brokers.heartbeats.leases;
+        if !completions.is_empty() && leases.admit(&brokers.state, &completions, ms(now)) {
+            return Some((completions, Cause::ReplicaReport));
+        }
+
         if brokers.min_isr_ms <= ms(now) {
             let image = brokers.state.image();
             let records = controller::plan_common_min_isr(image, || {

@@ -36,7 +36,7 @@ impl PreviousRequest {
             Some(ReportKind::Health) => greeting.previous_health = true,
             Some(ReportKind::Figures) => greeting.previous_figures = true,
             Some(ReportKind::Failover) => {
-                FAILOVER_SOFTWARE.clone_into(&mut greeting.client_software_name)
+                FAILOVER_SOFTWARE.clone_into(&mut greeting.client_software_name);
             }
             _ => return None,
         }

@@ -148,7 +148,7 @@ const HOPELESS_SECONDS: usize = 3;
 
 impl Bound {
     /// Returns why a run's rate was not sustained, or `None` if it was.
-    pub(crate) fn limit_of(&self, result: &RunResult) -> Option<Limit> {
+    pub(crate) fn limit_of(self, result: &RunResult) -> Option<Limit> {
         if !result.integrity.is_intact() {
             return Some(Limit::Integrity("records were lost or corrupted".to_owned()));
         }
@@ -184,7 +184,7 @@ impl Bound {
 
     /// Returns whether the generator alone explains a failure: one of its threads never slept, or
     /// its own delay used most of the permitted latency.
-    pub(crate) fn is_generator_limit(&self, limit: &Limit, result: &RunResult) -> bool {
+    pub(crate) fn is_generator_limit(self, limit: &Limit, result: &RunResult) -> bool {
         let is_saturated = result.generator_busy + result.generator_waited > BUSY_MAX;
         match limit {
             Limit::Generator(_) => is_saturated || result.lateness.p99 > self.p99_us / 2.0,
@@ -194,7 +194,7 @@ impl Bound {
     }
 
     /// Returns whether the last seconds are so slow that the run cannot meet the limit.
-    pub(crate) fn is_hopeless(&self, last: &[Second]) -> bool {
+    pub(crate) fn is_hopeless(self, last: &[Second]) -> bool {
         let is_far_off = |second: &Second| {
             let p50 = second.publish.map_or(f64::INFINITY, |latency| latency.p50);
             p50 > 2.0 * self.p99_us && (second.counts.created + second.counts.acknowledged > 0)

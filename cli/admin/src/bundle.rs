@@ -93,7 +93,7 @@ impl Bundle {
         secrets.extend(probe.admin_password.as_deref());
 
         let mut contents = Contents::default();
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         for (log, number) in self.log.iter().zip(1..) {
             progress.show(&format!("reading {}", log.display()));
             let text = read_log(log)

@@ -51,7 +51,7 @@ pub struct Doctor {
 impl Doctor {
     pub(super) fn run(self) -> Result<(), CliError> {
         let probe = Probe::new(&self.probe, &self.common, &self.common.properties()?)?;
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         progress.show("checking the cluster");
 
         let attempt = || {

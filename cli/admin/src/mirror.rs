@@ -406,7 +406,7 @@ impl Promote {
         name: &str,
         mut listed: BTreeSet<String>,
     ) -> Result<(), CliError> {
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         // An attempt returns what the promotion still waits for.
         let attempt = || {
             let status = describe(cluster, name)?;

@@ -15,13 +15,14 @@ pub struct Progress {
     printed_at: Instant,
 }
 
-impl Progress {
-    /// Creates a progress line that has shown nothing yet.
-    pub fn new() -> Self {
+impl Default for Progress {
+    fn default() -> Self {
         let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
         Self { spinner, printed_at: Instant::now() }
     }
+}
 
+impl Progress {
     /// Reports the current progress.
     pub fn show(&mut self, text: &str) {
         if !self.spinner.is_hidden() {

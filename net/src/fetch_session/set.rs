@@ -392,7 +392,7 @@ mod tests {
         if set.count() == 0 {
             set.fill(&body, |_, id| TopicKey::Id(id));
         } else {
-            set.update(&body, |_, id| TopicKey::Id(id), |_| None);
+            set.update(&body, |_, id| TopicKey::Id(id), |()| None);
         }
         active_in_order(set)
     }

@@ -252,7 +252,7 @@ fn await_moves(
     moves: &[Move],
     output: Output,
 ) -> Result<Disks, CliError> {
-    let mut progress = Progress::new();
+    let mut progress = Progress::default();
     loop {
         let disks = Disks::describe(client, path)?;
         let remaining = current_replicas(&disks.source);

@@ -169,7 +169,7 @@ pub(crate) fn await_end(
     mut count: usize,
     is_awaited: impl Fn(&TopicPartition) -> bool,
 ) -> Result<usize, CliError> {
-    let mut progress = Progress::new();
+    let mut progress = Progress::default();
     let mut measured_at = Instant::now();
     loop {
         let mut pending = in_flight(cluster)?;

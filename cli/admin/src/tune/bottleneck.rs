@@ -84,7 +84,7 @@ fn watch(cluster: &mut Cluster, duration: Duration) -> Result<Observation, CliEr
     let mut samples: BTreeMap<i32, Vec<UsageReport>> =
         nodes.keys().map(|id| (*id, Vec::new())).collect_tree();
 
-    let mut progress = Progress::new();
+    let mut progress = Progress::default();
     let started = Instant::now();
     for round in 1.. {
         samples.retain(|&id, samples| match node_report::require(cluster, id, ReportKind::Usage) {

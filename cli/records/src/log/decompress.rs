@@ -114,7 +114,7 @@ impl Decompress {
     fn replace_segments(&self, partitions: &[&Listing]) -> Result<Outcome, CliError> {
         let segments = partitions.iter().flat_map(|partition| &partition.hidden.compressed);
         let total = HumanBytes(segments.map(|(name, _)| u64::from(name.original_bytes)).sum());
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         let mut outcome = Outcome::default();
 
         for partition in partitions {

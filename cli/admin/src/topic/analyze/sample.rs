@@ -109,7 +109,7 @@ impl Sample {
         duration: Duration,
         bytes_max: usize,
     ) -> Result<Self, CliError> {
-        let mut progress = Progress::new();
+        let mut progress = Progress::default();
         let (topic, ranges, observed) = observe(cluster, name, duration, &mut progress)?;
         let offsets: BTreeMap<_, _> =
             ranges.iter().map(|(index, range)| (*index, length(range))).collect_tree();

@@ -216,7 +216,7 @@ mod tests {
             "tests.rs",
             "tables",
             "tables.rs",
-            "config/resources.rs",
+            "config/src/resources.rs",
             "shared_defaults.rs",
         ];
         if skipped.iter().any(|name| path.ends_with(name)) {

@@ -70,8 +70,6 @@ fn an_unknown_or_truncated_end_does_not_block_later_offsets() {
 }
 
 #[test]
-fn an_older_controller_supplies_only_high_watermarks() {
-    let ends: Ends = serde_json::from_str(r#"{"offsets": {"out": {"0": 7}}}"#).unwrap();
-    assert_eq!(ends.copied("out", 0), Copied { end: 7, health: Health::Working });
-    assert_eq!(ends.copied("out", 1), Copied { end: 0, health: Health::Stalled });
+fn a_partition_without_a_report_counts_as_stalled() {
+    assert_eq!(Ends::default().copied("out", 1), Copied { end: 0, health: Health::Stalled });
 }

@@ -3,7 +3,7 @@
 #
 # usage: upgrade.sh [COMMIT]            (default: the last release)
 #        upgrade.sh --secured [COMMIT]  with TLS, SCRAM logins and ACLs (python/upgrade_secured.py)
-#        upgrade.sh --tiered [COMMIT]   with a bucket, a mirror and a share group (python/upgrade_tiered.py; default: 8944e7d)
+#        upgrade.sh --tiered [COMMIT]   with a bucket, a mirror and a share group (python/upgrade_tiered.py)
 #        upgrade.sh --compressed [COMMIT]   the way back from compressed segments (python/decompressed.py; default: 5a063907)
 # The commit is built once and kept in $INTEROP_CACHE, unless OLD_MILLRACE names a build of it. MILLRACE names the
 # new build (see run.sh).
@@ -16,7 +16,7 @@ if [ "${1:-}" = --secured ]; then
     script=upgrade_secured.py
     shift
 elif [ "${1:-}" = --tiered ]; then
-    script=upgrade_tiered.py release=8944e7d
+    script=upgrade_tiered.py
     shift
 elif [ "${1:-}" = --compressed ]; then
     script=decompressed.py release=5a063907

@@ -1,8 +1,8 @@
 """Takes three nodes with a bucket and a mirror from the build in OLD_MILLRACE to MILLRACE, back, and forward again.
 
 The mirror's source and two tiered topics of the nodes are under load all the time, and a share group consumes one of
-those. Before the upgrade and after every change of a node's version, the new build restores a copy of the bucket. The
-way back follows docs/UPGRADING.md. At the end, the mirror is promoted and all disks are lost.
+those. Before the upgrade and after every change of a node's version, the new build restores a copy of the bucket.
+At the end, the mirror is promoted and all disks are lost.
 `tests/interop/upgrade.sh --tiered` builds the old version and runs this.
 """
 
@@ -22,7 +22,6 @@ from upgrade import OLD, PARTITIONS, Load, roll, start_old_nodes, verify
 
 MIRRORED = ("plain", "transactional")
 RECORDS_PER_ROUND = 50
-PROVISIONAL_MAX = "millrace.tier.provisional.segments.max"
 
 
 def bucket_of(cluster: Cluster) -> Path:
@@ -152,15 +151,6 @@ def start_tiered_load(cluster: Cluster) -> Load:
     return Load(cluster, "own-")
 
 
-def prepare_way_back(cluster: Cluster, load: Load) -> None:
-    """Runs the nodes without provisional uploads, and removes that setting, which the old version does not know."""
-    for node in cluster.nodes:
-        node.settings[PROVISIONAL_MAX] = 0
-    roll(cluster, load, MILLRACE)
-    for node in cluster.nodes:
-        del node.settings[PROVISIONAL_MAX]
-
-
 def create_old_mirror(cluster: Cluster, source: Cluster) -> None:
     node = source.node()
     node.program = OLD
@@ -206,8 +196,6 @@ def bucket_and_mirror(cluster: Cluster) -> None:
         check()
         commit(cluster, "early", 20)
         for program in (MILLRACE, OLD, MILLRACE):
-            if program == OLD:
-                prepare_way_back(cluster, own_load)
             roll(cluster, own_load, program, check)
         load.finish()
         own_load.finish()

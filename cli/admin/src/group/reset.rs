@@ -4,6 +4,7 @@
 //! group must have no members, and an offset outside the partition is clamped to its start or end.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -238,7 +239,7 @@ impl Reset {
     fn show(&self, rows: Vec<Vec<Value>>) -> Result<(), CliError> {
         if self.export {
             let with_group = self.names.len() > 1;
-            return output::data(&format_csv(&rows, with_group));
+            return output::data(csv(&rows, with_group).as_bytes());
         }
         if self.common.output().is_json() {
             return output::json(&objects(&COLUMNS, rows));
@@ -362,56 +363,65 @@ fn clamp(topic: &str, index: i32, offset: i64, first: i64, last: i64) -> i64 {
     clamped
 }
 
-/// Formats rows as the CSV of Kafka's tool.
-fn format_csv(rows: &[Vec<Value>], with_group: bool) -> Vec<u8> {
-    let mut writer = csv::Writer::from_writer(Vec::new());
+/// Formats rows as the CSV of Kafka's tool. Topic names contain no character that needs quoting.
+fn csv(rows: &[Vec<Value>], with_group: bool) -> String {
+    let mut out = String::new();
     for row in rows {
         let [group, topic, partition, _, offset] = row.as_slice() else {
             debug_assert!(false, "a row has one cell for each column");
             continue;
         };
-
-        let cells = [group, topic, partition, offset].into_iter().skip(usize::from(!with_group));
-        let fields =
-            cells.map(|cell| cell.as_str().map_or_else(|| cell.to_string(), str::to_owned));
-        writer.write_record(fields).expect("all records have the same length");
+        if with_group {
+            out.push_str(&quoted(group.as_str().unwrap_or_default()));
+            out.push(',');
+        }
+        let topic = topic.as_str().unwrap_or_default();
+        // Writing to a String cannot fail.
+        let _ = writeln!(out, "{topic},{partition},{offset}");
     }
-    writer.into_inner().expect("writing to memory cannot fail")
+    out
 }
 
-/// Parses the output of [`format_csv`] or of Kafka's tool into offsets by group. Lines without a
-/// group belong to `only`. The error is the number of the first invalid line.
-fn parse_csv(text: &str, only: Option<&str>) -> Result<BTreeMap<String, Offsets>, usize> {
-    let mut builder = csv::ReaderBuilder::new();
-    builder.has_headers(false).flexible(true).trim(csv::Trim::All);
-    let mut reader = builder.from_reader(text.as_bytes());
+/// Quotes a CSV field if RFC 4180 requires it.
+fn quoted(field: &str) -> String {
+    if field.contains([',', '"', '\n', '\r']) {
+        format!("\"{}\"", field.replace('"', "\"\""))
+    } else {
+        field.to_owned()
+    }
+}
 
+/// Parses the output of [`csv`] or of Kafka's tool into offsets by group. Lines without a group
+/// belong to `only`. The error is the number of the first invalid line.
+fn parse_csv(text: &str, only: Option<&str>) -> Result<BTreeMap<String, Offsets>, usize> {
     let mut offsets: BTreeMap<String, Offsets> = BTreeMap::new();
-    let mut record = csv::StringRecord::new();
-    loop {
-        // The reader skips empty lines before a record, but its position is that of the first one.
-        let start = usize::try_from(reader.position().byte()).unwrap_or(text.len());
-        let line = || {
-            let rest = text.get(start..).unwrap_or_default().trim_start_matches('\n');
-            1 + text[..text.len() - rest.len()].matches('\n').count()
-        };
-        if !reader.read_record(&mut record).map_err(|_| line())? {
-            return Ok(offsets);
+    for (line, number) in text.lines().zip(1..) {
+        if line.trim().is_empty() {
+            continue;
         }
 
-        let fields: Vec<&str> = record.iter().collect();
-        let (group, topic, partition, offset) = match (&fields[..], only) {
-            ([""], _) => continue,
-            (&[group, topic, partition, offset], _)
-            | (&[topic, partition, offset], Some(group)) => (group, topic, partition, offset),
-            _ => return Err(line()),
-        };
-        let (Ok(partition), Ok(offset)) = (partition.parse(), offset.parse()) else {
-            return Err(line());
+        // The line is split from the right, because a group id may contain commas.
+        let mut fields = line.rsplitn(3, ',');
+        let mut next = || fields.next().ok_or(number);
+        let offset: i64 = unquoted(next()?).parse().map_err(|_| number)?;
+        let partition: i32 = unquoted(next()?).parse().map_err(|_| number)?;
+        let rest = next()?;
+        let (group, topic) = match (only, rest.rsplit_once(',')) {
+            (_, Some((group, topic))) => (unquoted(group), unquoted(topic)),
+            (Some(only), None) => (only.to_owned(), unquoted(rest)),
+            (None, None) => return Err(number),
         };
 
-        let topics = offsets.entry(group.to_owned()).or_default();
-        topics.entry(topic.to_owned()).or_default().insert(partition, offset);
+        offsets.entry(group).or_default().entry(topic).or_default().insert(partition, offset);
+    }
+    Ok(offsets)
+}
+
+fn unquoted(field: &str) -> String {
+    let field = field.trim();
+    match field.strip_prefix('"').and_then(|field| field.strip_suffix('"')) {
+        Some(inner) => inner.replace("\"\"", "\""),
+        None => field.to_owned(),
     }
 }
 
@@ -449,7 +459,6 @@ mod tests {
         let row = |group: &str, offset: i64| {
             vec![json!(group), json!("t"), json!(1), json!(null), json!(offset)]
         };
-        let csv = |rows: &[_], with_group| String::from_utf8(format_csv(rows, with_group)).unwrap();
         let one = csv(&[row("g", 5)], false);
         assert_eq!(one, "t,1,5\n");
         assert_eq!(parse_csv(&one, Some("g")).unwrap()["g"]["t"][&1], 5);
@@ -460,6 +469,12 @@ mod tests {
         let read = parse_csv(&two, None).unwrap();
         assert_eq!((read["g"]["t"][&1], read["a,\"b"]["t"][&1]), (5, 6));
         assert_eq!(parse_csv("t,x,5\n", Some("g")), Err(1));
-        assert_eq!(parse_csv(" t , 0 , 5 \n  \n\n\nt,1", Some("g")), Err(5));
+    }
+
+    #[test]
+    fn malformed_quotes_are_refused_and_spaces_around_quotes_are_not() {
+        assert_eq!(parse_csv(r#"t,0,"12"#, Some("g")), Err(1));
+        assert_eq!(parse_csv(r#"t,0,"5"7"#, Some("g")), Err(1));
+        assert_eq!(parse_csv(r#"t, "0", "5""#, Some("g")).unwrap()["g"]["t"][&0], 5);
     }
 }

@@ -6,6 +6,7 @@ mod preset;
 mod trim;
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use contents::Contents;
@@ -319,10 +320,22 @@ impl Describe {
 
     /// Prints a topic, or returns it as JSON with `--json`.
     fn describe_one(&self, cluster: &mut Cluster, name: &str) -> Result<Option<Value>, CliError> {
-        let topic = cluster.topic(name, Cluster::NO_CREATE)?;
-        let mut rows = partition_rows(cluster, &topic)?;
-        let configs = overrides(cluster, name)?;
-        let contents = Contents::of(cluster, &topic);
+        /// A broker that delays the description for this long has probably left the ISRs meanwhile.
+        const OUTDATED_AFTER: Duration = Duration::from_secs(10);
+
+        let mut read = || -> Result<_, CliError> {
+            let topic = cluster.topic(name, Cluster::NO_CREATE)?;
+            let rows = partition_rows(cluster, &topic)?;
+            let configs = overrides(cluster, name)?;
+            let contents = Contents::of(cluster, &topic);
+            Ok((topic, rows, configs, contents))
+        };
+        let started = Instant::now();
+        let mut description = read()?;
+        if started.elapsed() > OUTDATED_AFTER {
+            description = read()?;
+        }
+        let (topic, mut rows, configs, contents) = description;
 
         let output = self.common.output();
         let columns = [&PARTITION_COLUMNS[..], Contents::columns(output)].concat();

@@ -155,6 +155,9 @@ fn a_new_user_can_do_only_what_its_acls_allow() {
     let read = alice(&["consume", "logs"], b"");
     assert_eq!(text(&read.stdout), "one\ntwo\n", "{}", text(&read.stderr));
     assert!(!alice(&["topic", "delete", "logs"], b"").status.success());
+    let status = alice(&["cluster", "status", "--json"], b"");
+    let nodes: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+    assert_eq!(nodes[0].get("halt without it"), Some(&serde_json::Value::Null), "{nodes}");
     assert!(admin(&["acl", "list", "alice"], b"").contains("log*"));
 
     admin(&["acl", "remove", "alice", "--all"], b"");

@@ -65,3 +65,19 @@ fn leader_without_a_controller_acknowledges_only_what_its_follower_has() {
     cluster.node_mut(replicas[1]).pause();
     assert_eq!(write(100), millrace_net::ErrorCode::RequestTimedOut.code());
 }
+
+#[test]
+fn topic_describe_shows_the_isr_after_its_wait_for_a_paused_follower() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.client().create_topic_on(PLACED, &[1, 2, 3], &[]);
+    cluster.client().await_state(PLACED, 1, 3);
+    let paused = if cluster.quorum().unwrap().0 == 3 { 2 } else { 3 };
+
+    cluster.node_mut(paused).pause();
+    let output =
+        cluster.node(1).command(&format!("topic describe {PLACED} --json")).output().unwrap();
+
+    let topics: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let isr = topics[0]["partitions"][0]["isr"].as_array().unwrap();
+    assert!(!isr.contains(&paused.into()), "{isr:?}");
+}

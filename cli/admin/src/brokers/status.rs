@@ -8,6 +8,7 @@ use millrace_cli_base::config::min_isrs;
 use millrace_cli_base::connection::Common;
 use millrace_cli_base::error::{CliError, check};
 use millrace_cli_base::output;
+use millrace_net::ErrorCode;
 use millrace_net::messages::describe_cluster::DescribeClusterBroker;
 use millrace_net::messages::describe_quorum::{ReplicaState, ResponsePartitionData};
 use millrace_net::messages::metadata::MetadataResponse;
@@ -49,14 +50,19 @@ pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
     let brokers = cluster.bootstrap.describe_cluster()?.brokers;
 
     cluster.bootstrap.set_timeout(ELECTION_TIME_MAX)?;
-    // A user who is not authorized to describe the quorum still sees the other columns.
-    let quorum = cluster.bootstrap.describe_quorum().ok().flatten();
+    let quorum = cluster.bootstrap.describe_quorum().map_err(CliError::from);
+    // The metadata omits the topics that a user may not describe, so zero would be a false promise.
+    let is_denied = quorum
+        .as_ref()
+        .is_err_and(|error| error.code == Some(ErrorCode::ClusterAuthorizationFailed));
+    let effect = |partitions: u64| if is_denied { Value::Null } else { json!(partitions) };
+    let quorum = quorum.ok().flatten();
 
     let row = |broker: &DescribeClusterBroker| {
         let counts = counts_by_broker.get(&broker.broker_id);
         let mut row = cells(broker, counts);
-        row.push(json!(counts.map_or(0, |counts| counts.sole_in_sync)));
-        row.push(json!(counts.map_or(0, |counts| counts.needed_for_min_isr)));
+        row.push(effect(counts.map_or(0, |counts| counts.sole_in_sync)));
+        row.push(effect(counts.map_or(0, |counts| counts.needed_for_min_isr)));
         row.push(json!(quorum.as_ref().and_then(|quorum| quorum_role(
             quorum,
             &brokers,
@@ -67,6 +73,12 @@ pub(super) fn show_status(common: &Common) -> Result<(), CliError> {
     let names = [&COLUMNS[..], &["halt without it", "no acks=all without it", "quorum"]].concat();
     common.output().rows(&names, brokers.iter().map(row).collect(), "no brokers")?;
 
+    if is_denied {
+        output::warn(
+            "the counts cover only the topics that this user may describe, and the effect of \
+             stopping a node needs Describe on the cluster",
+        );
+    }
     if !common.output().is_json() {
         warn_of_single_copies(&metadata, quorum.as_ref(), brokers.len());
     }

@@ -1,4 +1,4 @@
-//! The view of a cluster that the diagnosis judges.
+//! The view of a cluster that the diagnosis evaluates.
 //!
 //! `doctor` fills it from the responses to Kafka's APIs, and the admin port from its node's metadata.
 //! Both add the nodes' reports. A part that the observer does not know is `None`, and never a default.
@@ -30,7 +30,7 @@ pub struct Node<'a> {
     pub id: i32,
     /// The same number for all ids of one process. Clients may see a broker for each shard.
     pub process: i32,
-    /// What the metadata says about it.
+    /// Its state in the metadata.
     pub registration: Registration,
     /// What the observer's attempt to reach it has shown.
     pub contact: Contact<'a>,

@@ -1,4 +1,4 @@
-//! Judges a cluster: its nodes and their disks, its quorum, partitions, racks and groups.
+//! Evaluates a cluster: its nodes and their disks, its quorum, partitions, racks and groups.
 //!
 //! `doctor`, the admin page and `/failover` all call [`diagnose`], so they cannot disagree about what
 //! they have both seen. Each of them only words the problems, and adds those that it alone can see.

@@ -58,7 +58,12 @@ pub fn parse_java_duration(text: &str) -> Option<i64> {
         Regex::new(&format!(r"(?i-u)^\+?P(?:{n}D)?(?:{time})?$")).expect("the pattern is valid")
     });
 
-    let parts = SYNTAX.captures(text).filter(|_| !text.ends_with(['P', 'p', 'T', 't']))?;
+    // The pattern's parts are all optional, but Java needs one after each of these characters.
+    if text.ends_with(['P', 'p', 'T', 't']) {
+        return None;
+    }
+
+    let parts = SYNTAX.captures(text)?;
     let part = |index| parts.get(index).map_or("0", |part| part.as_str());
 
     // The fraction has the sign of the seconds, and is truncated or padded to three digits.

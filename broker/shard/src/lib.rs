@@ -1,6 +1,6 @@
 //! The shards of a broker, and the state that they share with the server's threads.
 //!
-//! `shard.rs` holds the components, and says which of them may call which.
+//! `shard.rs` holds the components, and shows which of them may call which.
 
 #![forbid(unsafe_code)]
 

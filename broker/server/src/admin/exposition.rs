@@ -1,4 +1,4 @@
-//! The writer of the Prometheus text format 0.0.4. Decision 44 says why it is not a library.
+//! The writer of the Prometheus text format 0.0.4. Decision 44 explains why it is not a library.
 
 use std::fmt::{Display, Write as _};
 

@@ -63,7 +63,10 @@ fn voters(snapshot: &Snapshot) -> Option<Vec<Voter>> {
     let view = &snapshot.view;
     // The list is empty under a controller without a quorum, and on a broker of a static quorum.
     if view.voters.is_empty() {
-        let only = view.controller.filter(|_| snapshot.setup.manages_own_quorum())?;
+        if !snapshot.setup.manages_own_quorum() {
+            return None;
+        }
+        let only = view.controller?;
         return Some(vec![Voter { id: only.0, is_running: Some(true) }]);
     }
 

@@ -30,7 +30,17 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts nodes that all have these arguments.
     pub(crate) fn start(count: usize, arguments: &[&str]) -> Self {
-        Self::of((0..count).map(|_| NodeConfig::new(arguments)))
+        let cluster = Self::of((0..count).map(|_| NodeConfig::new(arguments)));
+
+        // The quorum grows on from three voters, and with four it would not survive two failures.
+        if count >= 5 {
+            wait_for_value(
+                "every node knows five voters",
+                || cluster.running().map(|node| node.metric("millrace_quorum_voters")).min(),
+                |voters| *voters == Some(5),
+            );
+        }
+        cluster
     }
 
     /// Starts the first node alone, and the others with only its address.
